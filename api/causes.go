@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// FeatureCauses is among the Features of a Session if the broker accepts causedBy.
+	// FeatureCauses is listed in Session.Features if the broker accepts the causedBy field of messages.
 	FeatureCauses = "causes"
 	// CausedByHeader names the causes of a message in protocols that have no field for them.
 	CausedByHeader = "leat-caused-by"
@@ -31,7 +31,7 @@ type Flow struct {
 	Unfinished []FlowStep `json:"unfinished,omitempty" nullable:"false" doc:"only with wait: up to 100 steps, first the failed ones, then the pending ones, then the delayed ones"`
 }
 
-// Outcomes of waiting for a flow.
+// Outcomes of waiting for a flow: a message and all the messages that it has caused.
 const (
 	FlowFinished = "finished"
 	FlowFailed   = "failed"
@@ -48,7 +48,7 @@ type FlowStep struct {
 	Error     string           `json:"error,omitempty" doc:"why it or its last attempt has failed, or why its point is paused"`
 }
 
-// FlowMessage is a message of a flow.
+// FlowMessage is one message of a flow, which is a set of messages connected by causes and copies.
 type FlowMessage struct {
 	MessageID       domain.MessageID   `json:"messageId"`
 	OriginMessageID domain.MessageID   `json:"originMessageId"`
@@ -76,7 +76,8 @@ type ObservedFlows struct {
 	Complete bool           `json:"complete" doc:"false: there are more than 1000"`
 }
 
-// ObservedFlow counts the messages of one channel that have a cause in another, or in the same.
+// ObservedFlow counts the messages in a channel that were caused by messages of a given channel, which may be the same
+// one.
 type ObservedFlow struct {
 	Source        string           `json:"source" doc:"channel of the causes"`
 	Target        string           `json:"target" doc:"channel to which the effects were published"`

@@ -23,7 +23,7 @@ const (
 	CloseBadRequest   CloseCode = 4500 // a frame or a parameter is wrong
 	ClosePointTaken   CloseCode = 4501 // another consumer reads with the point now
 	CloseNotFound     CloseCode = 4502 // there is no such stream or queue, or it was deleted
-	CloseEpochChanged CloseCode = 4503 // the stream has another epoch now
+	CloseEpochChanged CloseCode = 4503 // the stream was recreated or restored, so the client's offset is invalid
 	CloseOffsetGone   CloseCode = 4504 // retention has removed the next message
 	CloseOffsetAhead  CloseCode = 4505 // the offset is beyond the end of the stream
 	ClosePointDeleted CloseCode = 4506 // the replication point was deleted
@@ -34,7 +34,7 @@ const (
 	CloseDisconnected CloseCode = 4511 // an operator has disconnected the consumer
 )
 
-// Close reasons that have no HTTP equivalent. When they occur, the client is no longer reading frames.
+// Error codes for closing a WebSocket whose client has stopped reading frames. They have no HTTP equivalent.
 const (
 	NoPong  domain.Code = "no_pong"
 	TooSlow domain.Code = "too_slow"

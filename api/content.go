@@ -23,7 +23,8 @@ func NewContent(payload []byte, contentType string, headers json.RawMessage) Con
 	return wire.NewContent(payload, contentType, headers)
 }
 
-// maxInBothFields bounds the payloads that a response repeats, so that the largest ones still fit into a frame.
+// maxInBothFields is the largest payload that a response sends in both Payload and PayloadBase64. Larger ones are sent
+// once, so that they still fit into a WebSocket frame.
 const maxInBothFields = 1 << 20
 
 // ResponseContent is NewContent for a message in a response. JSON of up to 1 MiB with white space around it, such as the last

@@ -41,14 +41,15 @@ type Erasure struct {
 	Effects  *ErasureEffects `json:"effects,omitempty" doc:"of a dry run, or with withEffects: the messages that the selected ones have caused; absent until it has finished, and if there are none"`
 }
 
-// ErasureEffects are the messages that the selected ones have caused, directly or not, and that were not erased before.
+// ErasureEffects are the messages caused, directly or indirectly, by those selected for erasure. Already erased ones
+// are excluded.
 type ErasureEffects struct {
 	Count    int64           `json:"count" doc:"with withEffects, they are among the messages of the erasure, or its archived ones"`
 	Messages []ErasureEffect `json:"messages" nullable:"false" doc:"the first 1000"`
 	Complete bool            `json:"complete" doc:"false: there may be more, because a dry run without withEffects stops at about 10,000, or the projection causes is far behind"`
 }
 
-// ErasureEffect is a published message that the selected messages caused.
+// ErasureEffect is a published message caused by one that is selected for erasure.
 type ErasureEffect struct {
 	MessageID domain.MessageID `json:"messageId"`
 	Channel   string           `json:"channel"`

@@ -29,7 +29,7 @@ type Lineage struct {
 	Truncated       bool             `json:"truncated" doc:"parts were left out; the messages that they belong to have nextCopies or nextEvents"`
 }
 
-// LineageMessage is a message of a family.
+// LineageMessage is one message in a lineage: the original, a copy or a correction.
 type LineageMessage struct {
 	MessageID       domain.MessageID `json:"messageId"`
 	OriginMessageID domain.MessageID `json:"originMessageId"`

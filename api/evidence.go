@@ -7,7 +7,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// Proof shows that the events of a message's family are in the log.
+// Proof is cryptographic evidence that the events of a message and its copies are in the log.
 type Proof = evidence.Proof
 
 // LogCheckpoint is the last signed checkpoint of the log.

@@ -151,7 +151,7 @@ type ErrorFrame struct {
 	Close   CloseCode      `json:"close,omitempty" doc:"code with which the broker closes the connection next; absent if the connection stays open"`
 }
 
-// AckFrame comes from a subscriber, and makes room in its window.
+// AckFrame is sent by a stream subscriber to free space in its flow-control window.
 type AckFrame struct {
 	Type   string        `json:"type" enum:"ack"`
 	Lease  domain.Lease  `json:"lease,omitzero" doc:"lease of the message, in a group"`

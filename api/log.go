@@ -6,7 +6,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Seal is the last seal of the log. Its digest covers the log up to a position.
+// Seal is the latest link in the log's tamper-evident hash chain. Its digest covers the log up to a position.
 type Seal struct {
 	To       domain.Position `json:"to" doc:"last position that the digest covers; it also covers all positions before"`
 	Digest   string          `json:"digest" doc:"SHA-256, in hexadecimal; keep it in another system to prove later that nothing has changed"`
@@ -14,12 +14,12 @@ type Seal struct {
 	Position domain.Position `json:"position" doc:"position of the seal's log.sealed event"`
 }
 
-// SealResult is the response to a request to seal the log.
+// SealResult is the response to a request to seal the log, which extends its hash chain over new events.
 type SealResult struct {
 	Seal *Seal `json:"seal,omitempty" doc:"the last seal; absent if there was never an event to seal"`
 }
 
-// ChainPage is the result of verifying a part of the chain of seals.
+// ChainPage is the result of verifying a part of the log's hash chain.
 type ChainPage struct {
 	Seals           int             `json:"seals" doc:"number of seals that were verified"`
 	Events          int64           `json:"events" doc:"number of events that were digested"`
@@ -38,7 +38,7 @@ type ChainPage struct {
 	Erasures     []domain.Position `json:"erasures,omitempty" nullable:"false" doc:"the message.erased events of this part, and those that account for its rewritten fields"`
 }
 
-// ChainFault is a range of the log that no longer matches its seal.
+// ChainFault is a range of the log that no longer matches its seal (recorded digest).
 type ChainFault struct {
 	Kind   string          `json:"kind" enum:"changed,removed,added,seal,link" doc:"changed, removed or added: there are other, fewer or more events than were sealed; seal: no sealer wrote this seal; link: the seal does not continue the seal before"`
 	From   domain.Position `json:"from" doc:"first position where the fault may be"`
@@ -49,7 +49,7 @@ type ChainFault struct {
 	Detail string          `json:"detail"`
 }
 
-// ChainPageOf makes the JSON type of a page.
+// ChainPageOf converts a page of hash chain verification results to its JSON type.
 func ChainPageOf(p domain.ChainPage) ChainPage {
 	page := ChainPage{
 		Seals: p.Seals, Events: p.Events, Bytes: p.Bytes, From: p.Begin.To + 1, To: p.End.To, Digest: p.End.Digest.String(),
@@ -67,7 +67,7 @@ func ChainPageOf(p domain.ChainPage) ChainPage {
 	return page
 }
 
-// SealOf makes the JSON type of a seal. It returns nil if there is no seal.
+// SealOf converts a seal (a recorded digest of the log) to its JSON type. It returns nil if there is none.
 func SealOf(s *domain.Seal, at time.Time) *Seal {
 	if s == nil {
 		return nil

@@ -47,7 +47,7 @@ type Reconciliation struct {
 	NextCursor   string          `json:"nextCursor,omitempty" doc:"absent on the last page; a page before that may have no messages"`
 }
 
-// ReconciledMessage is a message that has not had exactly one effect in time.
+// ReconciledMessage is a message that did not cause exactly one message in the target channel in time.
 type ReconciledMessage struct {
 	MessageID   domain.MessageID   `json:"messageId"`
 	PublishedAt time.Time          `json:"publishedAt" doc:"for a copy, when the copy was made"`

@@ -32,7 +32,8 @@ type Subscription interface {
 	Close()
 }
 
-// StreamPosition is an offset in a stream, with its epoch.
+// StreamPosition is an offset in a stream, with its epoch: the generation of the offsets, which changes after a
+// database restore, for example.
 type StreamPosition struct {
 	Epoch  domain.Position `json:"epoch" doc:"epoch of the stream; it changes when the stream is deleted and declared again, or restored with its database"`
 	Offset domain.Offset   `json:"offset"`

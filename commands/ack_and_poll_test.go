@@ -28,7 +28,8 @@ func (b broker) pollInBackground(acks []commands.Delivery, req commands.PollRequ
 	return result
 }
 
-// G4: the ack frees its key for the poll that carries it, even if other keys have gone ahead.
+// G4: an ack sent with a poll unblocks its FIFO key for that same poll, even if later messages of other keys have
+// already been delivered.
 func TestG4AckAndPollInOneTransaction(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -57,7 +58,8 @@ func TestG4AckAndPollInOneTransaction(t *testing.T) {
 	b.verify()
 }
 
-// G4: while the claims of a FIFO queue are large, acks run beside them instead of in them.
+// G4: while a FIFO queue is polled in large batches, acks run in their own transactions instead of in the ones that
+// lease messages.
 func TestG4AckAndPollInLargeBatches(t *testing.T) {
 	t.Parallel()
 	const keys, perKey = 200, 5
@@ -144,8 +146,8 @@ func TestInvalidPollAcksNothing(t *testing.T) {
 	require.Equal(t, "in_flight:1 ready:1", b.states("q"))
 }
 
-// An ack that is blocked by a lock waits in its own transaction. So does a blocked claim, while the acks of its polls
-// commit.
+// An ack that is blocked by a lock waits in its own transaction. So does a blocked claim (the leasing of messages to
+// polls), while the acks sent with those polls commit.
 func TestAckAndPollMeetLocks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -175,7 +177,8 @@ func TestAckAndPollMeetLocks(t *testing.T) {
 	b.verify()
 }
 
-// awaitLongLockWait returns how many sessions have waited longer for a lock than a round does, once there are any.
+// awaitLongLockWait waits until an ack has been blocked on a lock for longer than a batched ack-and-poll transaction
+// would wait. It returns the number of such sessions.
 func (b broker) awaitLongLockWait() (sessions string) {
 	b.t.Helper()
 	require.Eventually(b.t, func() bool {
@@ -187,7 +190,7 @@ func (b broker) awaitLongLockWait() (sessions string) {
 	return sessions
 }
 
-// inClaimsOf runs a statement in each claim that delivers messages of a queue.
+// inClaimsOf runs a statement inside each claim (the transaction that leases messages) that delivers from a queue.
 func (b broker) inClaimsOf(queue, statement string) {
 	b.t.Helper()
 	id := texts(b.t, b.pool, `select id::text from leat.channels where name = $1`, queue)[0]
@@ -198,7 +201,8 @@ func (b broker) inClaimsOf(queue, statement string) {
 	require.NoError(b.t, err)
 }
 
-// pollTogether declares queues with one message each, and polls them so that their claims wait for the same round.
+// pollTogether declares queues with one message each, and polls them so that all polls queue up for the same round
+// (batched transaction).
 func (b broker) pollTogether(queues []string, policy commands.PolicyPatch, prepare func()) map[string]func() (commands.PollResult, error) {
 	b.t.Helper()
 	for _, queue := range queues {
@@ -230,7 +234,8 @@ func TestQueuesShareClaims(t *testing.T) {
 	for queue, poll := range b.pollTogether(numbered(70), commands.PolicyPatch{}, func() {}) {
 		requireOwnMessage(t, queue, poll)
 	}
-	// A round takes 64 queues. A claim that meets a lock runs alone.
+	// One transaction serves the polls of up to 64 queues, so 70 queues need at least two. A poll that is blocked by a
+	// lock adds one of its own.
 	assert.GreaterOrEqual(t, b.transactions(0), 2)
 	assert.Less(t, b.transactions(0), 10)
 
@@ -262,7 +267,8 @@ func TestBadQueuesLeaveTheRound(t *testing.T) {
 	b.verify()
 }
 
-// If all claims time out, the round must not hold its acks for one timeout after another.
+// A round batches acks and claims (statements that lease messages) in one transaction. If all its claims time out, the
+// acks must not wait for each timeout in turn.
 func TestRoundGivesUpOnItsClaims(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -280,7 +286,8 @@ func TestRoundGivesUpOnItsClaims(t *testing.T) {
 	require.Equal(t, []string{"true"}, texts(t, b.pool, `select (last_value <= 4)::text from public.timeouts`))
 }
 
-// A timeout that expires at the very end of a claim is reported after the claim's result. It must not fail the round's polls.
+// If the statement timeout expires just as a claim (a statement that leases messages) ends, PostgreSQL reports it after
+// the result. That must not fail the polls batched in the same transaction.
 func TestRoundSurvivesALateTimeout(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -293,13 +300,15 @@ func TestRoundSurvivesALateTimeout(t *testing.T) {
 	}
 }
 
-// G2: a claim that is repeated after a rollback must not keep what its first run found.
+// G2: a claim (a statement that leases messages) that is retried after a rollback must not deliver the messages from
+// its first attempt.
 func TestG2RepeatedClaimForgetsItsMessages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.KeepSlowClaims()
 	polls := b.pollTogether([]string{"taken", "failing"}, commands.PolicyPatch{}, func() {
-		// Sequences survive the rollback. So the second run finds nothing, as if another broker had been faster.
+		// Record the failure in a sequence, which survives the rollback. The retried poll then finds no messages, as if
+		// another broker had taken them.
 		exec(t, b.pool, `create sequence public.failed`)
 		exec(t, b.pool, `alter function leat_core.pick_standard rename to pick_as_usual`)
 		exec(t, b.pool, `create function leat_core.pick_standard(leat.channels, timestamptz, integer[], text[], bigint[], integer) returns leat.pick[]

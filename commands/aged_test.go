@@ -52,7 +52,7 @@ var routine = []struct{ name, setup, sql string }{
 
 func costsOfRoutine(t *testing.T, pool *pgxpool.Pool) (costs []dbtest.Cost) {
 	t.Helper()
-	exec(t, pool, `delete from leat.lanes where state = 3`) // as the sweeper would, when they become due
+	exec(t, pool, `delete from leat.lanes where state = 3`) // remove these lanes (FIFO keys), as the background sweeper would once they are due
 	exec(t, pool, `vacuum analyze leat.queue_runs, leat.lanes, leat.closed_partitions, leat.stream_spans`)
 	for _, r := range routine {
 		costs = append(costs, dbtest.Measure(t, pool, r.setup, r.sql))
@@ -78,7 +78,7 @@ func TestAgeCostsNothing(t *testing.T) { // not parallel: it counts what the dat
 	}
 }
 
-// Closed partitions change where messages are looked for, and never what is found.
+// Closing old log partitions changes how messages are looked up, but never the results.
 func TestClosedPartitionsAreRead(t *testing.T) {
 	t.Parallel()
 	const partitions = 8
@@ -105,7 +105,7 @@ func TestClosedPartitionsAreRead(t *testing.T) {
 	defer conn.Release()
 	for _, change := range []string{
 		`select`,
-		`delete from leat.closed_partitions where low > 2 * 8388608`, // the session's cached plans still treat these partitions as closed
+		`delete from leat.closed_partitions where low > 2 * 8388608`, // reopen old log partitions, which the session's cached plans still treat as closed
 		`select leat.make_partitions()`,
 	} {
 		exec(t, pool, change)
@@ -155,7 +155,8 @@ func TestBacklogCostsNothing(t *testing.T) { // not parallel: it counts what the
 	}
 }
 
-// A key's messages without a copy have no position to look up. That must not widen the search for the others.
+// A null position in an event lookup, as for a message without a copy, must not make the lookup scan additional log
+// partitions.
 func TestMissingPositionOpensNoPartition(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -43,7 +43,7 @@ select array(
     from leat.channels c
     where c.deleted_at is null and (c.delete_after > '0' or c.durable_stream ? 'expiresAt') and case
         when (c.durable_stream ->> 'expiresAt')::timestamptz < clock_timestamp() then true
-        -- An exclusive queue of a dead broker does not wait for a long x-expires.
+        -- An exclusive AMQP queue whose broker has died expires early, even if its x-expires is long.
         when c.delete_after > '40 s' and c.amqp ? 'owner' and leat_core.broker_is_dead(c.amqp ->> 'owner') then true
         when c.delete_after = '0' or c.declared_at > clock_timestamp() - c.delete_after then false
         when exists (
@@ -104,7 +104,7 @@ func (b Broker) expireUnused(ctx context.Context) (pause time.Duration, err erro
 		return expireRetryDelay, err
 	}
 	if len(queues) > 0 {
-		return 0, nil // there may be more
+		return 0, nil // run again at once, because more channels may have expired
 	}
 	return time.Second, nil
 }

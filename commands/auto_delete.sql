@@ -115,7 +115,8 @@ language sql immutable as $$
         or kind = 'message.dead_lettered' and data ->> 'reason' in ('rejected', 'non_retryable', 'retries_exhausted')
 $$;
 
--- Returns the last use of a queue in closed partitions (eventstore/closed.sql). It does not look further back than known.
+-- Returns when a queue was last used according to the old, closed log partitions (eventstore/closed.sql). It does not
+-- search further back than the timestamp in the parameter known.
 create function leat_core.closed_use(channel leat.channels, known timestamptz, active bigint, out used timestamptz)
 language plpgsql stable set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
 declare

@@ -11,7 +11,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// Each case changes one piece of evidence about channels that have otherwise been idle for twice their DeleteAfter.
+// A channel is auto-deleted only if it is provably idle. Each case changes one sign of use for channels that have
+// otherwise been idle for twice their DeleteAfter.
 func TestDeletionNeedsProof(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -70,7 +71,7 @@ func TestDeletionNeedsProof(t *testing.T) {
 	}
 }
 
-// A subscriber counts even if its stream gets a DeleteAfter later.
+// A subscriber keeps its stream from being auto-deleted, even if DeleteAfter is set after it subscribed.
 func TestUseIsReported(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

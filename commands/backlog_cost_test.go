@@ -15,7 +15,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// fillSingly publishes n messages that each get a run, under 10 long keys. Those of a delayed queue are due tomorrow.
+// fillSingly publishes n messages under 10 long routing keys, such that each gets its own row in leat.queue_runs. With
+// delayed, they are due tomorrow.
 func fillSingly(t *testing.T, pool *pgxpool.Pool, queue string, n int, delayed bool) {
 	t.Helper()
 	exec(t, pool, `select leat.publish_batch($1, array_agg('x'::text), array_agg(repeat('k', 100) || n % 10),
@@ -69,7 +70,8 @@ func TestDelayedMessagesCostNothing(t *testing.T) { // not parallel: it counts w
 	)
 }
 
-// G9: under a held snapshot, polls from SQL and the work of an idle broker do not read the messages that have left.
+// G9: while an old snapshot blocks vacuum, polls from SQL and an idle broker's background work do not scan the dead
+// rows of acked messages.
 func TestAckedMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	declareQueues(t, pool)
@@ -99,7 +101,8 @@ func TestAckedMessagesCostNothing(t *testing.T) { // not parallel: it counts wha
 	)
 }
 
-// A floor that is raised while a transaction is open does not hide the messages that this transaction makes ready.
+// Raising a queue's floor (where polls start their index scan) while a transaction is open does not hide the messages
+// that this transaction makes ready.
 func TestFloorHidesNothing(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
@@ -176,7 +179,8 @@ func TestReadyOfALongQueue(t *testing.T) { // not parallel: it counts what the d
 	exact("another queue of that name")
 }
 
-// A message costs no claims for the polls that wait for other keys, whatever else is ready in the queue.
+// A new message triggers no leasing queries for long polls that wait for other routing keys, whatever else is ready in
+// the queue.
 func TestNoClaimsForOtherKeys(t *testing.T) {
 	t.Parallel()
 	const polls = 20

@@ -25,8 +25,7 @@ type Config struct {
 	Pool *pgxpool.Pool
 	// Logger gets messages about background work. Default: slog.Default().
 	Logger *slog.Logger
-	// PublishWait is how long a publish tries again while another transaction holds a key.
-	// Default: 30 s.
+	// PublishWait is how long a publish retries while another transaction has locked its routing key. Default: 30 s.
 	PublishWait time.Duration
 	// DeadLetterPage is about how many dead letters a transaction recovers or purges. Default:
 	// 100,000.
@@ -34,9 +33,10 @@ type Config struct {
 	// Notifier wakes waiting polls after commits of this broker and of other brokers.
 	// Default: a notifier that knows only this broker.
 	Notifier *eventstore.Notifier
-	// Tasks runs the sweeps and the schedules. Default: tasks of this Broker only.
+	// Tasks runs the background jobs: schedules, and sweeps for expired leases, delays and TTLs. Default: a task runner
+	// for this Broker alone.
 	Tasks *eventstore.Tasks
-	// Traces makes spans of publishes, deliveries and settlements. Default: none.
+	// Traces records OpenTelemetry spans for publishes, deliveries and settlements. Default: no tracing.
 	Traces *Traces
 	// Work is the context of work that callers share: batches, and the release of messages
 	// whose consumer went away. Cancel it when a stop takes too long. Default:
@@ -58,7 +58,7 @@ type Broker struct {
 	tracker        *usage.Tracker
 	reads          *reads
 	tallies        *tallies
-	transactions   chan struct{} // semaphore for Transact, which leaves connections for other commands and for its own lookups
+	transactions   chan struct{} // limits concurrent Transact calls, so that lookups and other commands get connections
 	publishWait    time.Duration
 	deadLetterPage int
 }
@@ -118,7 +118,7 @@ func (b Broker) Run(ctx context.Context) error {
 		return err
 	}
 	b.env.Close()
-	b.deliverer.WakeAll() // sleeping dispatchers must respond to their polls, or exit
+	b.deliverer.WakeAll() // wake each queue's delivery goroutine, so that it ends its waiting polls or exits
 	b.env.Wait()
 	return nil
 }

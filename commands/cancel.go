@@ -24,7 +24,7 @@ type CancelRequest struct {
 // flight and dead letters stay. It waits for open transactions that hold the key as long as a publish does, and then
 // the error is busy.
 func (b Broker) Cancel(ctx context.Context, req CancelRequest) (int64, error) {
-	if _, err := b.checkCancel(ctx, req); err != nil { // here the error does not name a part of a transaction
+	if _, err := b.checkCancel(ctx, req); err != nil { // validate before Transact, whose error would refer to a part of a transaction
 		return 0, err
 	}
 	result, err := b.Transact(ctx, Transaction{Cancel: []CancelRequest{req}})
@@ -49,8 +49,9 @@ func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (eventstore.
 	return ch.ID, err
 }
 
-// cancelAndWrite runs the cancellations of a transaction, and then its publishes. In a retry, a cancellation would remove the
-// message that the first request has stored, and the duplicate would not replace it. So both run again without that one.
+// cancelAndWrite runs a transaction's cancellations, and then its publishes. If a client retries the request, a
+// cancellation would remove the message that the first attempt stored, and deduplication would drop its replacement. In
+// that case, it rolls back and runs again without that cancellation.
 func cancelAndWrite(
 	ctx context.Context, tx pgx.Tx, t Transaction, staged []*publish.Staged, cause eventstore.MessageID,
 ) (result TransactionResult, err error) {
@@ -103,8 +104,8 @@ func repeatsKey(requests []PublishRequest, results []PublishResult, key string) 
 const cancelSQL = `-- commands.cancel
 select leat_core.cancel_key((leat_core.live_channel($1, kind => 'queue')).id, $2, nullif($3, ''))`
 
-// cancelAll returns the number of messages that each request has removed. It takes the keys in one order, so that
-// transactions do not wait for each other in a cycle.
+// cancelAll runs the cancellations, and returns how many messages each one removed. It locks the routing keys in a
+// fixed order, to avoid deadlocks.
 func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []bool) ([]int64, error) {
 	if len(requests) == 0 {
 		return nil, nil

@@ -9,7 +9,7 @@ begin
         raise exception 'routingKey must have 1 to 255 bytes' using errcode = 'LE003', column = 'routingKey';
     end if;
     cancelled := leat_core.cancel_key(channel.id, routing_key collate "default", leat_core.sql_actor(null));
-    if cancelled > 0 then -- claims may have skipped the runs that these messages shared with others
+    if cancelled > 0 then -- wake consumers: they may have skipped other messages in the rows locked here
         perform leat_core.wake(array[channel.id]);
     end if;
     return cancelled;

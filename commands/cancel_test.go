@@ -45,7 +45,8 @@ func TestCancelByKey(t *testing.T) {
 		held := b.receive(queue, 1)
 		b.execute(`select leat.publish_batch($1, '{1,2,3,4}'::text[], array['a', $2, 'b', $2])`, queue, key)
 		b.publish(queue, commands.Message{RoutingKey: key, Delay: time.Hour}, commands.Message{RoutingKey: "c", Delay: time.Hour})
-		// At this isolation level, a FIFO message stays in leat.unplaced until the next sweep.
+		// At repeatable read, a published FIFO message is staged in leat.unplaced until the background sweeper moves it
+		// into its queue.
 		require.NoError(t, pgx.BeginTxFunc(ctx, b.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
 			_, err := tx.Exec(ctx, `select leat.publish($1, '5', $2, priority => (7 * ($1 = 'standard')::integer)::smallint)`, queue, key)
 			return err
@@ -102,7 +103,8 @@ func TestConcurrentReplacementsLeaveOneMessage(t *testing.T) {
 	b.verify()
 }
 
-// The cancellation waits for a transaction that takes one of its messages and splits their run.
+// A cancellation waits for a transaction that takes one of its messages, and so splits the run (multi-message queue
+// row) that holds them.
 func TestCancelFollowsASplitRun(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -194,7 +196,8 @@ func TestCancelCostsWhatItCancels(t *testing.T) { // not parallel: it counts wha
 	}
 }
 
-// A cancellation in a long backlog finds messages whose ids are far from the start of their batch, or from their event.
+// In a long backlog, a cancellation finds messages whose IDs are far from the first ID of their batch, or from their
+// event's log position.
 func TestCancelFindsDistantMessages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -212,7 +215,7 @@ func TestCancelFindsDistantMessages(t *testing.T) {
 
 	b.execute(`
 		with narrow as (delete from leat.queue_runs where routing_key in ('first', 'upgraded', 'examined') returning *)
-		insert into leat.queue_runs (channel_id, fifo, state, rank, first_id, ids, keys) -- one run, as release 1.3.0 made it
+		insert into leat.queue_runs (channel_id, fifo, state, rank, first_id, ids, keys) -- store the messages in a single row, as release 1.3.0 did
 		select min(channel_id), false, 0, 9, min(first_id), array_agg(first_id order by first_id), array_agg(routing_key order by first_id) from narrow;
 		insert into leat.wide_runs (channel_id, first_id, last_id) select 0, 0, last_value from leat.position_seq`)
 	require.Equal(t, 1, b.cancelKey("q", "examined"))
@@ -220,7 +223,8 @@ func TestCancelFindsDistantMessages(t *testing.T) {
 	require.Equal(t, []string{"3000"}, texts(t, b.pool, `select (last_id - first_id)::text from leat.wide_runs`))
 	require.Equal(t, 1, b.cancelKey("q", "upgraded"))
 
-	// The key index ends between the ids of these copies and their event.
+	// Create copies whose IDs lie within the log range that the routing key index will cover, but whose event lies
+	// beyond it.
 	b.execute(`alter sequence leat.position_seq increment 1500; select leat.publish_batch('source', '{1,2}'::text[], '{x,y}')`)
 	b.execute(`
 		select leat_core.add_key_span(low, high, 0, leat_core.entries_in(low, high))

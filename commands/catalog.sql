@@ -22,7 +22,7 @@ begin
     if cardinality(ops) > 1 and not ops <@ access then
         perform leat_core.lock_topology();
     end if;
-    -- Access control changes are serialized on this row, so each sees which administrators remain.
+    -- Serialize access control changes with a row lock, so that each one sees which administrators remain.
     if ops && (access || '{declare_vhost,delete_vhost}'::text[]) then
         update leat.access set version = gen_random_uuid();
     end if;
@@ -83,7 +83,8 @@ create function leat_core.lock_topology() returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
     perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
-    -- A snapshot from before the last change could miss a cycle or a deleted channel. It gets a serialization failure here.
+    -- A transaction whose snapshot predates the last topology change could miss a link cycle or a deleted channel. This
+    -- upsert gives it a serialization failure.
     insert into leat.topology_writer as w (transaction) values (pg_current_xact_id())
     on conflict (singleton) do update set transaction = excluded.transaction where w.transaction <> excluded.transaction;
 end

@@ -13,8 +13,9 @@ import (
 	"leat/eventstore"
 )
 
-// BenchmarkCauses publishes, delivers and acks messages in turns: without causes, with one cause each, and with one that
-// is checked as for a limited user. It reports their latency relative to the first kind.
+// BenchmarkCauses measures the cost of CausedBy. It publishes, delivers and acks three kinds of messages in turn:
+// without a cause, with one, and with one that needs a permission check. It reports their latency relative to the first
+// kind.
 func BenchmarkCauses(b *testing.B) {
 	for _, batch := range []int{1, 100} {
 		b.Run(fmt.Sprint("batch=", batch), func(b *testing.B) {

@@ -143,7 +143,7 @@ begin
             select r.ids from leat_core.leased_runs(channel.id, null) r
             union all
             select r.ids from leat.queue_runs r where r.channel_id = channel.id and r.state = $DEAD and dead
-            union all -- another transaction may be moving these into the queue
+            union all -- also count staged messages, which another transaction may be moving into the queue
             select u.ids from leat.unplaced u where u.channel_id = channel.id and (u.state < $DEAD or dead)
         ) r);
 end
@@ -199,7 +199,7 @@ declare
     channel  leat.channels;
     indexing boolean := patch @> '{"versioned": true}' and not (leat_core.live_channel(name)).versioned;
 begin
-    -- Every transaction takes this lock before it locks the row of the channel
+    -- Changing dead_letter_to needs the topology lock, which every transaction takes before a channel's row lock
     -- (eventstore/locks.sql).
     if patch ? 'dead_letter_to' then
         perform leat_core.lock_topology();
@@ -212,13 +212,13 @@ begin
     end if;
     patch := (select coalesce(jsonb_object_agg(s.name, patch -> s.name), '{}') from leat_core.channel_settings() s where patch ? s.name);
     if channel.max_priority > greatest(9, (patch ->> 'max_priority')::integer) and patch ? 'max_priority' then
-        -- Claims would no longer find existing messages above the new maximum priority.
+        -- After lowering max_priority, polls would no longer find existing messages above the new maximum.
         raise exception 'cannot be lowered once it is above 9' using errcode = 'LE003', column = 'max_priority';
     end if;
     channel := jsonb_populate_record(channel, leat_core.check_policy(channel.kind, channel.mode, patch));
     perform leat_core.record_catalog('channel.altered', channel.id, actor, leat_core.channel_data(channel));
     if channel.kind = 'queue' and exists (select from leat.views_alive) then
-        if patch ?| '{limit_messages,limit_bytes}' then -- recounting reads all waiting messages
+        if patch ?| '{limit_messages,limit_bytes}' then -- recount the size only for a new limit, since it reads all waiting messages
             perform leat_core.mend_sizes(channel.id);
         end if;
         perform leat_core.drop_oldest(channel.id, clock_timestamp());

@@ -269,7 +269,7 @@ func TestDeleteChannel(t *testing.T) {
 	require.NoError(t, b.DeleteChannel(ctx, "", "e", false))
 }
 
-// A channel cannot be deleted while an open publish may send copies there.
+// A channel cannot be deleted while an uncommitted publish may route copies to it.
 func TestDeleteTargetWhilePublishing(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

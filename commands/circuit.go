@@ -50,7 +50,7 @@ func (b Broker) setCircuit(ctx context.Context, req CircuitRequest, state string
 	if err := req.check(); err != nil {
 		return CircuitResult{}, err
 	}
-	b.env.Channels.Forget(req.Queue) // another broker may have declared the queue again, in another mode
+	b.env.Channels.Forget(req.Queue) // drop the cache entry: another broker may have recreated the queue in another mode
 	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, req.Queue)
 	if err != nil {
 		return CircuitResult{}, err

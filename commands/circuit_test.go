@@ -26,7 +26,7 @@ func circuits(t *testing.T, coolDown time.Duration, threshold int) broker {
 // noCircuit switches circuits off, so that a key continues after a dead letter.
 var noCircuit = commands.CircuitPatch{Enabled: new(false)}
 
-// reject dead-letters deliveries of f.
+// reject dead-letters deliveries from the test queue "f".
 func (b broker) reject(deliveries ...commands.Delivery) {
 	b.t.Helper()
 	b.nack(commands.DeadLetterAction, deliveries...)
@@ -157,8 +157,7 @@ func TestG5ClosedByHand(t *testing.T) {
 	}
 }
 
-// If a queue has no setting for circuits, an open circuit tries a message after five
-// minutes.
+// With the default circuit settings, an open circuit delivers a trial message (probe) after five minutes.
 func TestCircuitsProbeByDefault(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -216,7 +215,7 @@ func TestG5Probe(t *testing.T) {
 	b.verify()
 
 	probe = b.take("f", "k")
-	b.nack(commands.RetryAction, probe) // a probe has one attempt
+	b.nack(commands.RetryAction, probe) // the circuit's trial message gets only one attempt
 	require.Equal(t, []string{"1 retries_exhausted", "2 circuit_open", "3 circuit_open"}, b.causes())
 	b.waitCircuit("k half_open")
 	require.Equal(t, "dead:3", b.states("f"), "until a consumer takes the probe")
@@ -237,8 +236,8 @@ func TestG5Probe(t *testing.T) {
 	b.verify()
 }
 
-// G5: if a probe is discarded or purged, the next dead letter is tried. If none is left,
-// the circuit closes.
+// G5: if an open circuit's probe (trial message) is discarded or purged, the next dead letter is tried. If none is
+// left, the circuit closes.
 func TestG5ProbeGone(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 100*time.Millisecond, 1)
@@ -260,9 +259,8 @@ func TestG5ProbeGone(t *testing.T) {
 	b.verify()
 }
 
-// G1, G5: a redrive or a purge may hold dead letters that the circuit needs too: the next
-// probe, or messages to recover when it closes. Only one of them gets these messages. Other
-// keys do not wait.
+// G1, G5: a redrive or purge may lock dead letters that their circuit also needs, as its next trial message or to
+// recover when it closes. Only one operation gets each message, and other keys are not blocked.
 func TestG1G5DeadLettersInOtherHands(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 50*time.Millisecond, 1)
@@ -313,8 +311,8 @@ func TestG1G5DeadLettersInOtherHands(t *testing.T) {
 	b.verify()
 }
 
-// G1, G5: a message that was recovered alone and left without an ack was no probe. A
-// circuit that was opened by hand stays open, in the log too, and forgets the message.
+// G1, G5: a dead letter that is recovered by ID and then leaves the queue unacked does not count as the circuit's probe
+// (trial message). A manually opened circuit stays open, also according to the log, and stops tracking the message.
 func TestG1G5RecoveredAloneIsNoProbe(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 50*time.Millisecond, 1)
@@ -336,7 +334,8 @@ func TestG1G5RecoveredAloneIsNoProbe(t *testing.T) {
 	b.verify()
 }
 
-// G1, G5: the message that opened a circuit is not a probe either, if it is recovered by ID and then discarded.
+// G1, G5: if the message that opened a circuit is recovered by ID and then discarded, it does not count as the
+// circuit's probe (trial message).
 func TestG1G5CulpritDiscarded(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, time.Hour, 1)
@@ -348,7 +347,7 @@ func TestG1G5CulpritDiscarded(t *testing.T) {
 	require.Equal(t, []string{"k open"}, b.circuit())
 }
 
-// G5: a threshold counts dead letters of a key without an ack between them.
+// G5: the threshold for opening a circuit counts a key's consecutive dead letters; an ack resets the count.
 func TestG5Threshold(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 0, 2)
@@ -410,8 +409,8 @@ func TestG5InFlightWhenItOpens(t *testing.T) {
 	b.verify()
 }
 
-// G5: a publish may be open while the circuit opens. No other transaction waits for it. Its
-// messages go to the dead letters, and are never delivered.
+// G5: a circuit may open while a publish to its key is uncommitted. No other transaction waits for that publish. Its
+// messages are dead-lettered and never delivered.
 func TestG5OpenPublishWhileItOpens(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 0, 1)
@@ -450,8 +449,8 @@ func (b broker) waitNoStragglers() {
 	}, timeout, 5*time.Millisecond)
 }
 
-// G5: an old snapshot, from before the opening, publishes messages later. They are not
-// delivered either.
+// G5: messages published after a circuit opened are not delivered, even if the publisher's snapshot still shows it as
+// closed.
 func TestG5OldSnapshotPublishes(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 0, 1)
@@ -500,8 +499,8 @@ func TestG5OldSnapshotPublishesAfterItClosed(t *testing.T) {
 	b.verify()
 }
 
-// G5: if an old snapshot is right about an open circuit, it may publish. No settlement
-// waits for it.
+// G5: a transaction with an old snapshot may publish if that snapshot correctly shows the circuit as open. It blocks no
+// settlement.
 func TestG5OldSnapshotOfAnOpenCircuit(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 0, 1)

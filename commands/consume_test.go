@@ -137,7 +137,8 @@ func TestConsumerSettles(t *testing.T) {
 	b.verify()
 }
 
-// The ack of an idle consumer waits for those of others, but never while that could delay a message or outlast a lease.
+// An idle consumer's ack is delayed to share a commit with other acks, but never if that could delay a message or
+// outlast a lease.
 func TestOnlyIdleConsumersLinger(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -164,11 +165,11 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 			assert.Equal(t, len(deliveries), result.Settled, queue)
 		}
 		b.publishTexts(queue, "k", "1")
-		ack(next(t, c)) // the consumer does not wait for messages meanwhile
+		ack(next(t, c)) // not delayed, because the consumer is not waiting in Next
 
 		b.publishTexts(queue, "k", "2", "3")
 		held := next(t, c)
-		acking.Go(func() { _, _ = c.Next(ctx, 2*timeout) }) // outlasts an ack that wrongly waits
+		acking.Go(func() { _, _ = c.Next(ctx, 2*timeout) }) // long enough that a wrongly delayed ack times out first
 		require.Eventually(t, func() bool { inNext, _ := state(); return inNext }, timeout, time.Millisecond)
 		if test.lingers {
 			ack(held[:1]) // not delayed, because the consumer still holds another message
@@ -183,8 +184,7 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 	}
 }
 
-// F2, F3: the end of a lease makes room, whatever the consumer does. A late ack changes
-// nothing.
+// F2, F3: an expired lease frees its prefetch slot, whatever the consumer does. A late ack changes nothing.
 func TestF02ConsumerDoesNotStarve(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -206,8 +206,7 @@ func TestF02ConsumerDoesNotStarve(t *testing.T) {
 	b.waitStates("q", "dead:4")
 }
 
-// Messages with an extended lease still take room. Messages whose lease could not be
-// extended do not.
+// A message whose lease was extended keeps its prefetch slot. One whose extension failed frees it.
 func TestConsumerExtends(t *testing.T) {
 	t.Parallel()
 	periodic(t)
@@ -284,7 +283,7 @@ func TestConsumersComeAndGo(t *testing.T) {
 		cancel()
 	}
 	b.waitStates("q", "ready:60")
-	b.stop() // a claim for the last consumer may still run
+	b.stop() // the broker may still be leasing messages for the last consumer
 	require.Equal(t, "ready:60", b.states("q"))
 	require.Equal(t, []string{"0"}, texts(t, b.pool, `select max(attempts)::text from leat.queue_messages`))
 	b.verify()
@@ -306,7 +305,7 @@ func TestConsumerOfDeletedQueue(t *testing.T) {
 	require.Len(t, next(t, b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})), 1)
 }
 
-// While the views are lost, a consumer gets the error once. Then it continues by itself.
+// While the queue views await a rebuild, a consumer gets the error only once. Afterwards it resumes by itself.
 func TestConsumerOutlastsLostViews(t *testing.T) {
 	t.Parallel()
 	periodic(t)

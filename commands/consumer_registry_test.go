@@ -19,7 +19,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// listed runs a broker that the others find in leat.brokers.
+// listed starts a broker that registers in leat.brokers, where other brokers can see it.
 func listed(t *testing.T, pool *pgxpool.Pool) broker {
 	t.Helper()
 	periodic(t) // brokers learn of each other's consumers through a task
@@ -112,7 +112,7 @@ func (b broker) consumers(queue string) int {
 	return n
 }
 
-// inUse expects that a queue takes no such consumer.
+// inUse asserts that the consume request is rejected because the queue is in use.
 func (b broker) inUse(req commands.ConsumeRequest) {
 	b.t.Helper()
 	_, err := b.Consume(ctx, req)
@@ -147,8 +147,8 @@ func TestExclusiveConsumer(t *testing.T) {
 		one.Close()
 	}
 
-	// The consumers of a dead broker count until its death is noticed. Here broker a is only thought to be dead, so
-	// its consumer has to end.
+	// A dead broker's consumers stay registered until its death is detected. Here broker a is wrongly taken for dead,
+	// so it must end its exclusive consumer.
 	lost := a.consume(alone)
 	var won *commands.Consumer
 	require.Eventually(t, func() bool {
@@ -173,7 +173,7 @@ func TestExclusiveConsumer(t *testing.T) {
 	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
 }
 
-// Single consumers get messages one after another, in the order in which they came to any broker.
+// Single active consumers take over one after another, in the order in which they connected to any broker.
 func TestSingleConsumers(t *testing.T) {
 	t.Parallel()
 	a := listed(t, dbtest.New(t))
@@ -225,7 +225,7 @@ func TestConsumerPriorities(t *testing.T) {
 	require.Equal(t, [][]string{{"4", "5"}, {"2", "3"}, {"0", "1"}}, got)
 }
 
-// A consumer's prefetch may exceed the size of a single claim.
+// A consumer's prefetch may exceed the number of messages that the broker normally leases in one query.
 func TestLargePrefetch(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

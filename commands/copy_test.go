@@ -112,7 +112,7 @@ func TestF12DeadLettersInACircle(t *testing.T) {
 	b.verify()
 }
 
-// A dead letter that no link of the other channel takes stays in its queue, whatever the policy says.
+// If no link of the dead-letter channel matches a dead letter, it stays in its own queue, whatever the policy says.
 func TestDeadLetterWithoutARoute(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -197,8 +197,8 @@ func TestPublishAlongLinks(t *testing.T) {
 	check("deep", "1", "3")
 	b.verify()
 
-	// The same dedupId again makes no copies, and gets the first response. A message that no
-	// link takes makes none.
+	// Repeating a dedupId makes no copies, and returns the original response. A message that matches no link is not
+	// copied either.
 	first := res.Messages[2].RoutedTo
 	res, err = b.Publish(ctx, commands.PublishRequest{Channel: "all", Messages: []commands.Message{{RoutingKey: "a", Payload: []byte("3"), DedupID: "x"}}})
 	require.NoError(t, err)
@@ -210,7 +210,7 @@ func TestPublishAlongLinks(t *testing.T) {
 	require.NoError(t, err)
 	require.ElementsMatch(t, []string{"deep", "s"}, res.Messages[0].RoutedTo)
 
-	// While the views are lost, copies wait in the log, like all messages.
+	// While the queue views await a rebuild, copies are stored only in the log, like any other message.
 	_, err = b.pool.Exec(ctx, `select leat_core.lose_views()`)
 	require.NoError(t, err)
 	_, err = b.Publish(ctx, commands.PublishRequest{Channel: "all", Messages: []commands.Message{{RoutingKey: "z", Payload: []byte("4")}}})
@@ -223,7 +223,8 @@ func TestPublishAlongLinks(t *testing.T) {
 	b.verify()
 }
 
-// Messages that differ only in their payloads are copied run by run.
+// Messages that differ only in their payloads are copied along links in bulk, a run (multi-message queue row) at a
+// time.
 func TestPublishAlikeAlongLinks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -252,8 +253,8 @@ func TestPublishAlikeAlongLinks(t *testing.T) {
 	b.verify()
 }
 
-// A publish says which of its copies went to the dead letters because of a circuit, whether
-// the messages are alike or not.
+// A publish reports which of its copies an open circuit dead-lettered, whether or not its messages differ in more than
+// their payloads.
 func TestG5CopiesIntoAnOpenCircuit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

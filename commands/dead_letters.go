@@ -42,9 +42,9 @@ type DeadLettersFilter struct {
 
 // DeadLettersResult says what a command did with the selected dead letters.
 type DeadLettersResult struct {
-	Done        int64               // recovered or removed
+	Done        int64               // number of dead letters recovered or removed
 	CircuitOpen int64               // skipped because their key's circuit is not closed
-	Remaining   int64               // dead letters that match Filter or All and remain, including CircuitOpen
+	Remaining   int64               // dead letters left that match Filter or All, including those skipped for an open circuit
 	Failed      []FailedMessage     // failures among the messages selected by IDs
 	Position    eventstore.Position // upper bound on the positions of the command's events
 }
@@ -182,8 +182,7 @@ func (w *deadLetterJob) pages(ctx context.Context, f *DeadLettersFilter) error {
 	}
 }
 
-// pass goes through the pages once. busy counts the dead letters that other transactions
-// hold.
+// pass makes one pass over the selected dead letters, page by page. busy counts those locked by other transactions.
 func (w *deadLetterJob) pass(ctx context.Context, filter []any) (busy int64, err error) {
 	w.result.CircuitOpen, w.result.Remaining = 0, 0
 	for after := int64(0); ; {

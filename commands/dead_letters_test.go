@@ -50,7 +50,7 @@ func TestDeadLetterRetention(t *testing.T) {
 	require.Empty(t, b.states("q"))
 	require.Equal(t, "dead:1", b.states("kept"))
 
-	// The sweeper removes them.
+	// The background sweeper removes dead letters whose retention has expired.
 	_, err = b.pool.Exec(ctx, `update leat.channels set dead_letter_retention = '1 s' where name = 'kept'`)
 	require.NoError(t, err)
 	b.waitStates("kept", "")

@@ -19,7 +19,8 @@ func (b broker) direct(d commands.Delivery) (same bool) {
 	return same
 }
 
-// deliverDirectly publishes until the consumer, which may not be waiting yet, gets the messages without a claim.
+// deliverDirectly repeats a publish until the publishing transaction itself delivers the messages. That may take
+// several tries, since the consumer may not be waiting yet.
 func (b broker) deliverDirectly(c *commands.Consumer, channel string, messages ...commands.Message) []commands.Delivery {
 	b.t.Helper()
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
@@ -89,7 +90,7 @@ func TestDirectDeliveryOvertakesNothing(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
 			b.declare("q", mode, commands.PolicyPatch{})
-			other := serve(t, b.pool, commands.Config{}) // its publishes wake nobody here
+			other := serve(t, b.pool, commands.Config{}) // a second broker, whose publishes do not wake b's consumers
 			c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
 			b.ack("q", b.deliverDirectly(c, "q", commands.Message{RoutingKey: "k", Payload: []byte("0")})...)
 			nothing(t, c)
@@ -146,7 +147,7 @@ func TestDirectDeliveryObeysTheQueue(t *testing.T) {
 			nothing(t, c)
 			_, err := b.pool.Exec(ctx, fmt.Sprintf(`update leat.channels set %s where name = 'q'`, change)) // changed behind the broker's back
 			require.NoError(t, err)
-			b.waitWaiting() // a running claim may have read the old settings
+			b.waitWaiting() // let any running delivery attempt finish: it may have read the old settings
 			b.publishTexts("q", "k", "held")
 			nothing(t, c)
 		})
@@ -190,7 +191,7 @@ func TestDirectDeliveryTakesTurns(t *testing.T) {
 	first, second := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 100}), b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 100})
 	nothing(t, first)
 	nothing(t, second)
-	b.waitWaitingFor(2) // a claim for the first alone would take all messages
+	b.waitWaitingFor(2) // both consumers must be waiting, or the first would get all messages
 	b.publishTexts("q", "", "1", "2", "3", "4")
 	require.Len(t, next(t, first), 2)
 	require.Len(t, next(t, second), 2)

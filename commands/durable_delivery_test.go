@@ -49,7 +49,7 @@ func TestG2DeliveriesWaitForTheirCommit(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
 			queue := b.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
-			// The commit lasts until the broker has noticed it, and by then the lease is over.
+			// Stall the delivery's commit until the broker has flagged it as slow, and then expire the lease.
 			b.atCommit(`assert current_setting('synchronous_commit') = 'on';
 				if new.kind = 'message.delivered' then
 					while not exists (select from leat.slow_commits) loop perform pg_sleep(0.02); end loop;
@@ -70,7 +70,7 @@ func TestLeasesAfterSlowCommits(t *testing.T) {
 	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Minute)})
-	// Each row of the plan makes one commit slow, and says what happens meanwhile.
+	// Each row of this table slows down one commit, and holds a statement to run during that commit.
 	exec(t, b.pool, `create table public.plan (n serial, statement text)`)
 	b.atCommit(`declare step text; begin
 			delete from public.plan where n = (select min(n) from public.plan) returning statement into step;
@@ -120,7 +120,7 @@ func TestSweeperSparesLeasesOfSlowCommits(t *testing.T) {
 	require.Empty(t, inFlight())
 }
 
-// G2, G4: the log has a delivery after a crash, so its receipt is valid and its key stays taken.
+// G2, G4: a delivery survives a database crash, so its receipt stays valid and its FIFO key stays blocked.
 func TestG2DeliveriesSurviveACrash_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "wal_writer_delay": "10s"})
@@ -138,8 +138,8 @@ func TestG2DeliveriesSurviveACrash_System(t *testing.T) {
 	b.verify()
 }
 
-// G2: no payload leaves before the standby has its delivery. A claim that gives up waiting takes effect nevertheless, so
-// no further one follows until the standby is back.
+// G2: no consumer gets a payload before its delivery has reached the standby. A delivery that times out waiting for the
+// standby still commits, so the broker makes no more until the standby is back.
 func TestG2DeliveriesWaitForTheStandby_System(t *testing.T) {
 	t.Parallel()
 	small := map[string]string{"fsync": "off"}

@@ -41,7 +41,8 @@ type EraseRequest struct {
 
 	// WithEffects also erases the messages that the selected ones have caused, directly or not. It needs FindEffects.
 	WithEffects bool
-	// FindEffects is queries.Queries.Effects. Without it, a dry run lists no effects.
+	// FindEffects looks up the messages that the given ones caused; pass queries.Queries.Effects. Without it, a dry run
+	// does not list them.
 	FindEffects func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
 
 	// Archived lists the messages that an archive search found for the same request. They are erased or counted with
@@ -74,7 +75,7 @@ type Remains struct {
 // Remnant is a place that may still have erased data.
 type Remnant struct {
 	Kind   string // seal, schedule, declaration, mirror, relay, statistics, archive or backup
-	Name   string // name of the schedule, mirror and so on; for a seal, the field that it retains
+	Name   string // name of the schedule, mirror etc.; for a log seal (integrity hash), the retained field
 	Detail string // what is there, and what to do about it
 }
 
@@ -86,13 +87,13 @@ const lastEventSQL = `-- commands.lastEvent
 select coalesce(max(e.position), leat_core.active_from() - 1) from leat_core.active_events() e`
 
 const (
-	eraseBatch   = 5000             // messages per batch; each batch searches the rest of the log
-	eraseTimeout = 15 * time.Minute // how long a page retries while another transaction holds its locks
+	eraseBatch   = 5000             // messages per batch; each batch costs a scan of the rest of the log
+	eraseTimeout = 15 * time.Minute // how long an erasure transaction retries while blocked by locks
 
-	// Target time for which a page blocks publishers. The page size adapts to meet it.
+	// Target time for which one erasure transaction (page) blocks publishers. The page size adapts to meet it.
 	eraseLockTarget = 250 * time.Millisecond
 	firstErasePage  = 100
-	minErasePage    = 50 // below this, the fixed cost of a page dominates
+	minErasePage    = 50 // with fewer messages, the fixed cost of a transaction dominates
 )
 
 // Erase removes messages for good: their payloads, headers, routing keys and whatever else the log and
@@ -170,10 +171,10 @@ func (j *eraseJob) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, id := range j.scope { // configurations refer to a channel by name
+	for _, id := range j.scope { // select by name as well as ID, because logged configurations use channel names
 		j.selection.Channels = append(j.selection.Channels, subjectName(id), j.Channel)
 	}
-	if j.IDs == nil { // otherwise a message could commit at a position that the search has passed
+	if j.IDs == nil { // wait for open transactions, or a message could commit behind the search
 		if _, err := eventstore.New(j.env.Pool).Settle(ctx, j.done.End, time.Time{}, eventstore.SettlePatience); err != nil {
 			return err
 		}
@@ -225,7 +226,7 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 	return searched, nil
 }
 
-// eraseFound erases or counts the messages that were found, and their relatives.
+// eraseFound erases the messages found so far, with their corrections and forked parts. A dry run only counts them.
 func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 	s, err := j.survey(ctx, j.origins, last)
 	if err != nil {
@@ -265,7 +266,7 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 		p := newErasurePage(s, n, time.Since(begin))
 		err := eventstore.FromPg(pgx.BeginFunc(ctx, j.env.Pool, func(tx pgx.Tx) error { return p.erase(ctx, tx) }))
 		switch {
-		case err == nil && p.held.IsZero(): // this attempt only purged the queues
+		case err == nil && p.held.IsZero(): // this attempt only purged the messages from queues; the next erases them
 			j.done.Purged += p.purged
 			continue
 		case err == nil:

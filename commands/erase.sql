@@ -15,7 +15,7 @@ create function leat_core.find_erasable(
     ids      bigint[],
     channel  text,
     key      text,
-    headers  jsonb,   -- see leat_core.has_headers
+    headers  jsonb,   -- headers to match, in the format of leat_core.has_headers
     after    bigint,
     upto     bigint,
     page     integer, -- maximum number of messages, unless a single event has more; null: unlimited
@@ -68,7 +68,7 @@ begin
         if likely = '{}' then -- PostgreSQL prunes no partition by an empty array, so the search would lock them all.
             select '{}', 0 into origins, fresh;
             return;
-        elsif likely is not null then -- The page reads all copies in its range, and an event may have thousands.
+        elsif likely is not null then -- Cap the range by its copies: all are read, and one event may have thousands.
             next := coalesce((
                 select c.position
                 from (
@@ -126,7 +126,8 @@ begin
 end
 $$;
 
--- Reports whether headers contain one object of each wanted pair (erasure.Headers).
+-- Reports whether headers match a filter. wanted has a pair of JSON objects per header, with the value as a number and
+-- as a string (erasure.Headers). Either one may match.
 create function leat_core.has_headers(headers jsonb, wanted jsonb) returns boolean
 language sql immutable as $$
     select bool_and(headers @> (w.pair -> 0) or headers @> (w.pair -> 1)) from jsonb_array_elements(wanted) w (pair)
@@ -221,9 +222,10 @@ declare
     later  bigint := greatest(low, coalesce(lower(wanted), 9223372036854775807));
     piece  record;
 begin
-    -- The key index has these events under the terms of their messages: see leat_core.entries_in.
+    -- Find the messages' events through the key index, which lists them under search terms derived from the message IDs
+    -- (see leat_core.entries_in).
     for piece in select * from leat_core.index_pieces(leat_core.message_terms(ids), later, high) loop
-        begin -- releases the locks of its partitions, as leat_core.walk does
+        begin -- this subtransaction is rolled back to release its partition locks, as in leat_core.walk
             return query
             select e.position
             from leat.events e
@@ -262,7 +264,8 @@ begin
     select e.position
     from leat_core.rare_log('{producer.advanced}', low - 1, high - 1, coalesce(channels, '{}')) e
     where producers <> '{}' and e.data ->> 'producer' = any (array_remove(producers, ''));
-    -- The errors of the broker's own projections quote no message.
+    -- Search for projection errors only if there is a custom projection: the errors of the built-in ones contain no
+    -- message data.
     if exists (select from leat.projections p where p.name not in ('statistics', 'failures', 'consumers', 'causes')) then
         for piece in select * from leat_core.index_pieces('{0}', later, high) loop
             return query

@@ -12,7 +12,7 @@ import (
 // ArchivedMessage is a published message that an archive has, and that the log may have dropped.
 type ArchivedMessage struct {
 	MessageID eventstore.MessageID
-	Channel   string // needed only for an effect
+	Channel   string // the message's channel; needed only if Effect is set
 	Effect    bool   // caused by the selected messages, so erased only if WithEffects is set
 }
 
@@ -20,7 +20,7 @@ type ArchivedMessage struct {
 type archivedMessages struct {
 	left    []eventstore.MessageID          // messages not yet added to a batch
 	unseen  map[eventstore.MessageID]bool   // messages to erase that have not been counted as missing from the log
-	effects map[eventstore.MessageID]string // maps each effect to its channel
+	effects map[eventstore.MessageID]string // the channel of each message that the selected ones caused
 }
 
 func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
@@ -73,8 +73,9 @@ func (j *eraseJob) countLost(s *eraseSurvey) {
 	}
 }
 
-// The archiver waits for the erasure in the log, but completes one that was interrupted. It may take a slow one for that, and
-// delete its row. So each call gives the row a new id, or inserts it again.
+// queueErasureSQL queues an erasure for the archiver, which waits for it to finish in the log, but takes over if it was
+// interrupted. The archiver may mistake a slow erasure for an interrupted one and delete its row, so each call gives
+// the row a new id, or reinserts it.
 const queueErasureSQL = `-- commands.queueErasure
 with early as (select array(select m.id from unnest($7::bigint[]) m (id), leat.log_begin b where m.id < b.first_position) as ids),
 renewed as (
@@ -91,9 +92,9 @@ queued as (
 )
 select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
 
-// queueForArchive leaves the selection to the broker that archives the log, if there is one. It comes after the checks
-// that can refuse a request, but before each batch of messages is erased: from then on, only their ids lead to the relatives
-// and effects that the log has dropped.
+// queueForArchive queues the erasure for the broker that archives the log, if there is one. It runs after validation,
+// but before each batch is erased. Afterwards, related messages that exist only in the archive (corrections, forks,
+// caused messages) can be found only by the batch's IDs.
 func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.MessageID) error {
 	// A request that starts beyond the log's end matches nothing, so do not queue it: the archiver would search from
 	// the beginning.
@@ -116,7 +117,8 @@ with released as (
 )
 select coalesce((select a.location from leat.archiver a), '')`
 
-// handToArchive lets the archiver start the queued erasure, and reports that in the list of remnants.
+// handToArchive lets the archiver start the queued erasure, and notes that in the list of places that may still hold
+// the data.
 func (j *eraseJob) handToArchive(ctx context.Context, places []Remnant) ([]Remnant, error) {
 	var location string
 	if j.queued == 0 {

@@ -1,8 +1,8 @@
 -- How an erasure finds the routing keys in message.delivered events, which queues with key_concurrency
 -- write (eventstore/erasure/deliveries.go). leat_core.echoes_of finds the events that name an erased message.
 
--- Returns the other events of the claims that made these deliveries. A claim allocates its positions back to back, so
--- only the few events of concurrent transactions lie between them.
+-- Returns the other events appended by the claims (leasing queries) that made these deliveries. A claim allocates its
+-- log positions back to back, so only the few events of concurrent transactions lie between them.
 create function leat_core.rest_of_claims(deliveries bigint[]) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare

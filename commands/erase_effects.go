@@ -22,10 +22,10 @@ type ErasureEffect struct {
 	Channel   string
 }
 
-// Limits on the number of effects per batch, because they are held in memory.
+// Limits on the effects (messages caused by the erased ones) per batch, because they are held in memory.
 const (
 	listedEffects  = 1000
-	countedEffects = 10_000 // for a dry run without WithEffects
+	countedEffects = 10_000 // limit for a dry run that only counts caused messages (no WithEffects)
 	erasedEffects  = 500_000
 )
 
@@ -45,7 +45,7 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		j.effects.channels = map[eventstore.MessageID]eventstore.ChannelID{}
 	}
 	selected := maps.Clone(s.intact)
-	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // archived effects may have further effects in the log
+	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // caused messages in the archive may have caused others in the log
 		if err := s.cover(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
 			return nil, err
 		}
@@ -65,7 +65,7 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		case archived && !s.intact[m.ID]: // already erased in the log
 			delete(j.archived.effects, m.ID)
 		case selected[m.ID] && !archived:
-			delete(j.effects.channels, m.ID) // an earlier batch may have listed it as an effect
+			delete(j.effects.channels, m.ID) // an earlier batch may have listed this message as caused by an erased one
 		case s.intact[m.ID] && !j.counted[m.ID]:
 			j.effects.channels[m.ID] = subjectChannel(m.Channel)
 		}
@@ -85,7 +85,7 @@ func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
 		causes, _, _ := s.messages()
 		causes = slices.DeleteFunc(causes, func(id eventstore.MessageID) bool { return asked[id] })
 		for len(causes) > 0 && room >= 0 { // use the cheap causes index first; only effects of copies need a log search
-			effects, err := s.job.FindEffects(ctx, causes, room+len(asked)+len(causes)+1) // the limit allows for effects already seen
+			effects, err := s.job.FindEffects(ctx, causes, room+len(asked)+len(causes)+1) // raise the limit, since results may include known messages
 			if err != nil {
 				return err
 			}

@@ -11,7 +11,8 @@ import (
 	"leat/queries"
 )
 
-// The other messages of a key keep their versions, and no version is given twice. The key goes with its last message.
+// Erasing from a versioned stream leaves the versions of the key's other messages unchanged, and no version is reused.
+// The routing key itself is erased with its last message.
 func TestEraseKeepsVersions(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -48,14 +49,14 @@ func TestEraseKeepsVersions(t *testing.T) {
 	exec(t, b.pool, `select leat_core.trim_streams(100)`)
 	expect(6, 4, 6)
 	b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{ids[3], ids[5]}})
-	expect(6) // the log still has the first message
+	expect(6) // the key stays at version 6, because its first message is still in the log
 	b.erase(commands.EraseRequest{IDs: ids[:1]})
-	expect(7) // the erasure of a whole key counts as a version
+	expect(7) // erasing a key's last remaining message increments its version
 	require.Empty(t, b.traces(key))
 }
 
-// A circuit holds back the other messages of its key until the last one is erased. Dead letters that have shared a
-// reason with an erased one lose it.
+// An open circuit keeps blocking its key until the key's last message is erased. Dead letters that shared a failure
+// reason with an erased one lose that reason.
 func TestEraseKeepsCircuit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -82,7 +83,8 @@ func TestEraseKeepsCircuit(t *testing.T) {
 	require.Equal(t, []string{"4"}, payloads(b.receive("q", 1)))
 }
 
-// With keyConcurrency, deliveries record a routing key, and those of one claim all have the same.
+// With keyConcurrency, delivery events record a routing key, which erasure must remove too. All events from one claim
+// (leasing query) record the same key.
 func TestEraseKeysOfDeliveries(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -126,7 +128,7 @@ func TestEraseByHeaderInEitherSpelling(t *testing.T) {
 	}
 }
 
-// An erasure names what it cannot reach, and leaves a schedule that is in use alone.
+// An erasure reports where data may remain, and does not change a schedule that is in use.
 func TestEraseNamesWhatRemains(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

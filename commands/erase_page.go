@@ -25,14 +25,14 @@ type erasurePage struct {
 	eraseReader
 	survey  *eraseSurvey
 	tx      pgx.Tx
-	maxWait time.Duration // lock timeout, because publishers queue behind the page
+	maxWait time.Duration // lock timeout, because publishers queue up behind this transaction
 
 	likely    []eventstore.Position // events that the page will probably edit
 	redaction *eventstore.Redaction
 
-	held           time.Time // when the page began to block publishers; zero if it only purged
+	held           time.Time // when the transaction began to block publishers; zero if it only purged queues
 	plan           erasure.Plan
-	unsalted       bool // a seal of an earlier release has unsalted digests of the page's messages
+	unsalted       bool // an older release sealed these messages into the log with unsalted hashes
 	erased, purged int64
 }
 
@@ -149,21 +149,22 @@ func (p *erasurePage) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The subject now knows which claims delivered its messages, so it can recognize the other events of those claims.
+	// Read the delivery events. The erasure now knows which claims (leasing queries) delivered its messages, so it can
+	// recognize the other events of those claims.
 	if err := read(p.survey.echoes, isDelivery); err != nil {
 		return err
 	}
 	if err := p.catchUp(ctx, p.survey.settled); err != nil {
 		return err
 	}
-	relatives, err := p.relatives(ctx) // the lock keeps new forks out
+	relatives, err := p.relatives(ctx) // the erasure lock prevents new stream forks from here on
 	if slices.ContainsFunc(relatives, func(id eventstore.MessageID) bool { return !p.survey.subject.Has(id) }) {
 		return errNewRelative
 	}
 	return err
 }
 
-// catchUp reads the events after a recent position.
+// catchUp reads the events about the messages being erased that were appended after the given position.
 func (p *erasurePage) catchUp(ctx context.Context, after eventstore.Position) error {
 	w := logWindow{after + 1, math.MaxInt64}
 	if err := p.readArrivals(ctx, p.learn, p.subject.Origins(), w); err != nil {
@@ -244,7 +245,7 @@ func (p *erasurePage) keys(ctx context.Context) ([]erasedKey, error) {
 	return all, err
 }
 
-// streamed returns the messages in streams as JSON.
+// streamed returns, as JSON, the messages being erased that belong to streams.
 func (p *erasurePage) streamed() string {
 	return jsonOf(append([]*erasure.Message{}, slices.DeleteFunc(p.subject.Messages(), func(m *erasure.Message) bool { return m.Offset < 0 })...))
 }

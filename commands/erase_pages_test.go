@@ -88,7 +88,7 @@ func TestEraseBesideACorrection(t *testing.T) {
 	require.EqualValues(t, 3, b.erase(commands.EraseRequest{RoutingKey: new("ada")}).Messages)
 
 	b.publish("q", message("ada", `"Lovelace"`))
-	once := sync.OnceFunc(func() { correct("other") }) // the first progress follows the search
+	once := sync.OnceFunc(func() { correct("other") }) // runs at the first progress report, which comes after the log search
 	done := b.erase(commands.EraseRequest{RoutingKey: new("ada"), Progress: func(commands.Erasure) { once() }})
 	require.EqualValues(t, 2, done.Messages)
 	require.Empty(t, b.traces("Lovelace"))
@@ -96,7 +96,7 @@ func TestEraseBesideACorrection(t *testing.T) {
 	b.verify()
 }
 
-// No transaction of an erasure opens more partitions in a longer log.
+// The number of partitions that an erasure transaction opens does not grow with the log.
 func TestEraseInAnOldLog(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	const partitions = 36
@@ -135,7 +135,8 @@ func TestEraseInAnOldLog(t *testing.T) { // not parallel: it counts what the dat
 	}
 }
 
-// A dry run changes nothing, so its search would not end if a page stopped within the event that it began with.
+// Each search page must get past its first event, however many copies that has. Otherwise a dry run, which changes
+// nothing, would reread it forever.
 func TestEraseSearchPassesALargeBatchOfCopies(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

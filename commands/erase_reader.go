@@ -17,7 +17,7 @@ import (
 type eraseReader struct {
 	job       *eraseJob
 	db        stmt.Querier
-	selection erasure.Selection // empty until the last batch, because the key still has other messages
+	selection erasure.Selection // empty before the last batch, while other messages still use the selected key
 	subject   *erasure.Subject
 }
 
@@ -60,7 +60,7 @@ func (r *eraseReader) messages() (ids []eventstore.MessageID, channels []eventst
 // irrelevant fields.
 type erasedEvent struct {
 	wire.Event
-	sealed bool // sealed by an earlier release
+	sealed bool // an older release sealed the event with an unsalted hash
 	intact bool // the event still has its payload
 }
 
@@ -68,8 +68,8 @@ type eventVisitor func(*erasedEvent)
 
 func (r *eraseReader) learn(e *erasedEvent) { r.subject.Learn(&e.Event, e.sealed) }
 
-// eventsToEraseSQL reads the events whose positions a query returns. The last column has the origins of copies with
-// headers that are erased already.
+// eventsToEraseSQL builds a query for the events at the positions that the given subquery returns. For a copy event
+// with headers, the last column lists the original messages that are already erased.
 func eventsToEraseSQL(positions string) string {
 	return `-- commands.eventsToErase
 select e.position, e.at, e.kind::text, coalesce(e.channel_id::text, ''), e.stream_offset, e.routing_key, coalesce(e.content_type, ''),

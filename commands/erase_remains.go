@@ -14,7 +14,7 @@ import (
 
 // eraseFindings accumulates what the pages of an erasure find, for the final report.
 type eraseFindings struct {
-	sealed    []string // names of the fields that old seals retain
+	sealed    []string // names of the fields that old log seals (integrity hashes) retain
 	unsalted  bool
 	schedules []string
 	channels  []eventstore.ChannelID
@@ -133,7 +133,8 @@ func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
 
 func (j *eraseJob) otherPlaces(ctx context.Context) ([]Remnant, error) {
 	unnamed := j.IDs == nil && (j.selection.Headers != nil || *j.RoutingKey == "")
-	// If no messages were found, an earlier run may have erased them in any channel.
+	// If no messages were found, j.channels is nil and all channels are checked: an earlier attempt may have erased
+	// them in any channel.
 	rows, _ := j.env.Pool.Query(ctx, remainsSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, unnamed)
 	places, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Remnant])
 	if err != nil {

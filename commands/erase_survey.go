@@ -28,7 +28,7 @@ type eraseSurvey struct {
 	perKey  map[erasure.Key]int           // number of messages to erase per key
 
 	arrivals, echoes []wire.Event // publish and copy events, and other related events; without their data
-	blamed           []wire.Event // events of the messages' producers; the first page renames the producers in all of them
+	blamed           []wire.Event // events that name the messages' producers; the first transaction pseudonymizes them all
 }
 
 // logWindow is a range of positions whose partitions one statement may lock.
@@ -44,7 +44,7 @@ select leat_core.settled_position()`
 	partsOfWindow = 16
 )
 
-// logWindows divides all positions into windows.
+// logWindows splits the log into position ranges, each with few enough partitions for one statement to lock.
 func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
 	rows, _ := db.Query(ctx, partsSQL)
 	ends, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])

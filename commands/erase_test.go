@@ -266,7 +266,7 @@ func TestEraseInPages(t *testing.T) {
 	require.EqualValues(t, 2*n, e.Purged)
 	require.Greater(t, pages, 1)
 
-	// The next page reads its messages, and not all that follow.
+	// A search page must read only its own messages, not the rest of the log.
 	b.declare("later", commands.Standard, commands.PolicyPatch{})
 	b.publish("later", inTurns(10_000, 1)...)
 	tx, err := b.pool.Begin(ctx)

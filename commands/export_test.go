@@ -7,7 +7,7 @@ import (
 	"leat/eventstore"
 )
 
-// See deliver.Probe.
+// Test hooks for observing and pausing deliveries; see deliver.Probe.
 
 const (
 	ClaimSQL = deliver.ClaimSQL

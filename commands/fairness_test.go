@@ -146,7 +146,8 @@ func TestShareProperties(t *testing.T) {
 		require.Zero(t, total)
 		for i, share := range shares {
 			require.LessOrEqual(t, share, int(wants[i]))
-			// A poll that could take more has as many as any other, give or take one message and the quantum.
+			// A poll that got less than it asked for has as many messages as any other, give or take one message and
+			// the round-robin quantum.
 			if share < int(wants[i]) && (grain == 1 || slices.Max(shares) > grain) {
 				require.GreaterOrEqual(t, share, slices.Max(shares)-1)
 			}
@@ -154,7 +155,8 @@ func TestShareProperties(t *testing.T) {
 	})
 }
 
-// statementCounter counts claims, and the fallback checks for all queues.
+// statementCounter counts claims (queries that lease messages), and the periodic checks of all queues for missed
+// wake-ups.
 type statementCounter struct{ claims, looks atomic.Int64 }
 
 func (s *statementCounter) count(sql string) {
@@ -184,7 +186,7 @@ func (s *statementCounter) TraceBatchQuery(context.Context, *pgx.Conn, pgx.Trace
 
 func (s *statementCounter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
 
-// traced makes a broker whose claims are counted.
+// traced creates a broker that counts its claims (queries that lease messages).
 func traced(t *testing.T) (broker, *statementCounter) {
 	t.Helper()
 	base := dbtest.New(t)
@@ -198,8 +200,8 @@ func traced(t *testing.T) (broker, *statementCounter) {
 	return serve(t, pool, commands.Config{}), counter
 }
 
-// Two hundred consumers of one queue share claims. Without messages they make about one
-// claim a second together. They take turns at new messages.
+// Two hundred consumers of one queue share claims (queries that lease messages). While the queue is empty, they cause
+// about one claim per second in total. They get new messages in turn.
 func TestConsumersShareClaims(t *testing.T) {
 	t.Parallel()
 	b, counter := traced(t)

@@ -44,15 +44,15 @@ func TestOneLookForAllQueues(t *testing.T) {
 		}()
 	}
 	b.waitWaitingFor(queues)
-	// On a busy machine, a check may take so long that each queue searches by itself for a
-	// while.
+	// Retry, because on a busy machine the shared check of all queues can be so slow that each queue is polled
+	// separately for a while.
 	require.Eventually(t, func() bool {
 		claims, looks := counter.claims.Load(), counter.looks.Load()
 		require.Eventually(t, func() bool {
 			_, err := b.pool.Exec(ctx, `select nextval('leat.position_seq')`) // the fallback checks are skipped while the log is idle
 			return assert.NoError(t, err) && counter.looks.Load() >= looks+3
 		}, timeout, 50*time.Millisecond)
-		return counter.claims.Load()-claims < queues // 3 claims for each queue if it searched by itself
+		return counter.claims.Load()-claims < queues // polling each queue separately would take 3 queries per queue
 	}, timeout, time.Millisecond)
 
 	for i := range queues - 2 {
@@ -88,7 +88,8 @@ func (l *narrowLooks) TraceBatchStart(ctx context.Context, _ *pgx.Conn, data pgx
 	return ctx
 }
 
-// While SQL callers are too many to notify, the frequent checks leave idle queues out.
+// When SQL publishers are too busy to send notifications, the broker checks for messages more often. Those extra checks
+// skip idle queues.
 func TestFrequentLooksFollowTheLog(t *testing.T) {
 	t.Parallel()
 	_, address := dbtest.NewURL(t)
@@ -122,7 +123,7 @@ func TestFrequentLooksFollowTheLog(t *testing.T) {
 		_, err := pool.Exec(ctx, `select pg_notify('leat', (1000 + n)::text) from generate_series(1, 50) n`)
 		return assert.NoError(t, err) && texts(t, pool, `select count(*)::text from leat.brokers where looks`)[0] == "1"
 	}, timeout, time.Millisecond)
-	for sent := int64(1); looks.n.Load() == 0; sent++ { // a check of all queues may come first
+	for sent := int64(1); looks.n.Load() == 0; sent++ { // repeat, since the periodic check of all queues may find the message first
 		require.Less(t, sent, int64(50))
 		_, err := pool.Exec(ctx, `select leat.publish('q3', 'x')`)
 		require.NoError(t, err)
@@ -130,8 +131,8 @@ func TestFrequentLooksFollowTheLog(t *testing.T) {
 	}
 }
 
-// If many queues search at once, each of them waits for a connection. This waiting must not
-// count as a slow search, after which a queue searches by itself.
+// When many queues are scanned at once, each scan waits for a connection. That wait must not count as scan time,
+// because a slow queue is dropped from the shared check and polled separately.
 func TestWaitingForAConnectionIsNoSearch(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

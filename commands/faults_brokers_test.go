@@ -49,7 +49,7 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 		flying = map[eventstore.MessageID]bool{}
 		next   = map[string]int{} // next expected message, by queue and key
 	)
-	// take notes delivered messages, and give notes settled messages.
+	// The helper take records delivered messages, and give records settled ones.
 	take := func(queue string, got []commands.Delivery) {
 		mu.Lock()
 		defer mu.Unlock()
@@ -84,7 +84,7 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 					next[queue+d.RoutingKey]++
 				}
 				mu.Unlock()
-				if nack { // gives back all its messages, in order
+				if nack { // the consumer nacks all its messages, in order
 					for _, rest := range got[i+1:] {
 						mu.Lock()
 						delete(flying, rest.MessageID)

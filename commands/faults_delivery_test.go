@@ -25,7 +25,7 @@ func TestF02ShortLeasesBehindLongOnes(t *testing.T) {
 	const many = 2000
 	messages := make([]commands.Message, many)
 	for i := range messages {
-		messages[i].RoutingKey = fmt.Sprint(i) // each message is a run of its own
+		messages[i].RoutingKey = fmt.Sprint(i) // distinct keys give each message its own queue row
 	}
 	b.publish("long", messages...)
 	held := 0

@@ -39,8 +39,8 @@ func blocked(t *testing.T, pool *pgxpool.Pool, sql string) <-chan error {
 	return done
 }
 
-// A lane that becomes empty while a publish to its key is open stays. It must also stay
-// when a part of a later claim is settled.
+// A lane (a FIFO key's state row) is kept if it empties while a publish to the key is uncommitted. It must also be kept
+// when only part of a later delivery is settled.
 func TestAPartOfAParkedLaneIsSettled(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -60,8 +60,8 @@ func TestAPartOfAParkedLaneIsSettled(t *testing.T) {
 	b.verify()
 }
 
-// A purge that waits for one lane must not touch lanes that are made meanwhile. It has not
-// locked them, and another transaction may claim from them.
+// A purge that waits for the lock on one lane (FIFO key) must not touch lanes created meanwhile. It has not locked
+// them, and another transaction may deliver from them.
 func TestAPurgeTakesNothingFromLanesItHasNotLocked(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -94,8 +94,8 @@ func TestTimesDoNotReorderAKey(t *testing.T) {
 	b.verify()
 }
 
-// A publish that began while the views were lost may end while a checkpoint copies them. It
-// must not count as part of the copy.
+// A publish that began while the views awaited a rebuild may commit while a checkpoint is copying them. The checkpoint
+// must not count that publish as included.
 func TestACheckpointMissesNoPublish(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
@@ -115,7 +115,7 @@ func TestACheckpointMissesNoPublish(t *testing.T) {
 	require.Equal(t, []string{"1"}, texts(t, pool, `select leat_core.rebuild_views()::text`))
 }
 
-// A claim splits a run while its queue is deleted by force. No row remains.
+// A queue is force-deleted while a delivery splits one of its multi-message rows. No row may be left behind.
 func TestDeleteWaitsForAClaim(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -156,7 +156,7 @@ func TestLongReadStopsNobody(t *testing.T) {
 	}
 }
 
-// A rebuild waits for a long read as long as it was told to.
+// A rebuild that is blocked by a long read waits for as long as its caller specified.
 func TestRebuildWaitsAsLongAsAsked(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -28,7 +28,7 @@ import (
 type load struct {
 	broker
 
-	finished, stopped chan struct{} // closed at the end of publishing, and of consuming
+	finished, stopped chan struct{} // closing finished ends the publishers; closing stopped ends the consumers
 	finish, stop      func()
 	publishers        sync.WaitGroup
 	consumers         sync.WaitGroup
@@ -309,7 +309,7 @@ func TestG2F28ServerFaultsUnderLoad_System(t *testing.T) {
 	idle := make(chan []commands.Delivery, 1)
 	go func() {
 		var got []commands.Delivery
-		for len(got) == 0 && !t.Failed() { // on a slow machine this takes longer than a poll may wait
+		for len(got) == 0 && !t.Failed() { // poll again: on a slow machine, the test outlasts a poll's maximum wait
 			var err error
 			got, err = b.Poll(ctx, commands.PollRequest{Queue: "idle", Max: 1, Wait: 60 * time.Second})
 			assert.NoError(t, err, "a waiting poll survives")

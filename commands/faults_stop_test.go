@@ -86,8 +86,8 @@ func TestStopAnswersEverybody(t *testing.T) {
 	b.verify()
 }
 
-// Callers may leave at any moment of a round. No waiter stays in line, so the broker can
-// stop.
+// Callers may cancel at any point of a shared ack and delivery transaction. None of their polls stays queued, so the
+// broker can shut down.
 func TestStopAfterCallersLeft(t *testing.T) {
 	t.Parallel()
 	periodic(t)

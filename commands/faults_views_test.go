@@ -12,12 +12,12 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// G4: messages that were published while the views were lost come before later messages of
-// the same key, even if several transactions place them.
+// G4: messages published while the views awaited a rebuild are delivered before later messages of their key, even if it
+// takes several transactions to move them into the queue.
 func TestG4UnplacedIsNotOvertaken(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.stop() // only this test sweeps
+	b.stop() // stop the background sweeper, so that the test controls all sweeps
 	b.Broker = commands.New(commands.Config{Pool: b.pool})
 	queue := b.declare("f", commands.FIFO, commands.PolicyPatch{})
 	begin := func(sql string, args ...any) pgx.Tx {
@@ -34,8 +34,8 @@ func TestG4UnplacedIsNotOvertaken(t *testing.T) {
 	exec(t, b.pool, `select leat_core.rebuild_views()`)
 	require.NoError(t, early.Commit(ctx))
 
-	// A publish holds the lock of the key. A sweep finds the unplaced message but cannot
-	// get the lock. Then the publish continues.
+	// A publish holds the key's lock. A sweep finds the staged message, but cannot get the lock to move it into the
+	// queue. Then the publish continues.
 	publisher := begin(`select pg_advisory_xact_lock(leat_core.lock_class('key'), leat_core.append_lock($1, 'k'))`, queue.ID)
 	sweeper := begin(`select leat.sweep(null)`)
 	_, err := publisher.Exec(ctx, `select leat.publish('f', '2', 'k')`)
@@ -49,7 +49,7 @@ func TestG4UnplacedIsNotOvertaken(t *testing.T) {
 	b.verify()
 }
 
-// G3: a crash loses neither the last claims nor their positions, so no receipt is used twice.
+// G3: a crash loses neither the latest deliveries nor their log positions, so no receipt is issued twice.
 func TestG3NoReceiptTwiceAfterCrash_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "wal_writer_delay": "10s"})
@@ -74,8 +74,7 @@ func TestG3NoReceiptTwiceAfterCrash_System(t *testing.T) {
 	b.verify()
 }
 
-// G1: messages that are published to a standard queue while older ones are placed are
-// stored correctly.
+// G1: messages published to a standard queue are stored correctly while older, staged ones are being moved into it.
 func TestG1PlacedWhileOthersCome(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -91,7 +90,7 @@ func TestG1PlacedWhileOthersCome(t *testing.T) {
 	locked, err := first.Exec(ctx, `select from leat.unplaced for update`)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, locked.RowsAffected())
-	exec(t, b.pool, `insert into leat.views_alive default values on conflict do nothing`) // from now on, a sweep may place it
+	exec(t, b.pool, `insert into leat.views_alive default values on conflict do nothing`) // now a sweep may enqueue the staged message
 	require.Eventually(t, func() bool {                                                   // wait until a sweep, or this call, blocks on the locked row
 		go func() { _, _ = b.pool.Exec(ctx, `select leat_core.place_unplaced()`) }()
 		return len(texts(t, b.pool, `select 'x' from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`)) > 0

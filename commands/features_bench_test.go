@@ -9,8 +9,8 @@ import (
 	"leat/commands"
 )
 
-// BenchmarkPublishFeatures shows what each feature adds to a publish that reaches one channel.
-// Compare server-us/msg with that of bare.
+// BenchmarkPublishFeatures shows what each feature adds to the cost of a publish that reaches one channel. Compare the
+// server-us/msg metric with that of the "bare" case.
 func BenchmarkPublishFeatures(b *testing.B) {
 	x := newBench(b)
 	x.declare("queue", commands.Standard, commands.PolicyPatch{})

@@ -33,7 +33,7 @@ const (
 	itsLink     = `(select min(l.id) from leat.links l join leat.channels c on c.id = l.target_id where c.name = '@t')`
 )
 
-// isolationCalls are made with an old snapshot.
+// isolationCalls are the SQL calls to test in a transaction whose snapshot is out of date.
 var isolationCalls = map[string]string{
 	"publish":      `select leat.publish('@q', '5', 'k'), leat.publish('@q', '6', 'd'), leat.publish('@q', '7', 'new')`,
 	"deduplicate":  `select leat.publish('@q', '8', 'w', dedup_id => 'once')`,
@@ -55,7 +55,8 @@ var isolationCalls = map[string]string{
 	"delete link":  `select leat.delete_link(` + itsLink + `)`,
 }
 
-// isolationChanges commit after that snapshot, as do the calls themselves.
+// isolationChanges are statements that commit after the tested call has taken its snapshot. The isolationCalls are also
+// used in that role.
 var isolationChanges = map[string]string{
 	"delete":        `select leat_core.delete_channel('@q', true, 't')`,
 	"delete target": `select leat_core.delete_channel('@t', true, 't')`,
@@ -79,8 +80,8 @@ type isolationLab struct {
 	scenarios int
 }
 
-// play takes a snapshot, commits first in another session, and runs second with the snapshot. If the
-// snapshot or the isolation level is refused, it retries with read committed.
+// play takes a snapshot, commits the statement named first in another session, and then runs the one named second on
+// that snapshot. If the snapshot or the isolation level is rejected, it retries at read committed.
 func (l *isolationLab) play(t *testing.T, level pgx.TxIsoLevel, first, second string) (outcome string) {
 	t.Helper()
 	l.scenarios++

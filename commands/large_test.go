@@ -30,7 +30,7 @@ func TestPollsOfLargeMessages(t *testing.T) {
 		}
 
 		var before, after runtime.MemStats
-		collect := debug.SetGCPercent(-1) // after a garbage collection, the driver's buffers would count again
+		collect := debug.SetGCPercent(-1) // disable GC, or the driver would reallocate its buffers and skew the measurement
 		runtime.ReadMemStats(&before)
 		got := b.poll(commands.PollRequest{Queue: mode, Max: messages})
 		runtime.ReadMemStats(&after)

@@ -129,7 +129,7 @@ func TestFullQueue(t *testing.T) {
 	require.Empty(t, b.states("other"), "the copies are refused together")
 	require.Equal(t, eventstore.BatchTooLarge, b.tryPublish("q", "", 3), "this would never fit")
 
-	// Messages in flight do not count, and may always come back.
+	// Messages in flight do not count towards the limit, and may return even to a full queue.
 	flying := b.receive("q", 1)
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: make([]commands.Message, 2), Partial: true})
 	require.NoError(t, err)
@@ -140,7 +140,7 @@ func TestFullQueue(t *testing.T) {
 	require.Equal(t, "delayed:1 ready:2", b.states("q"))
 	b.verify()
 
-	// Dead letters may always come back too, even those of another queue.
+	// A full queue still accepts returning dead letters, even those of another queue.
 	nack := func(queue string) {
 		request := commands.NackRequest{SettleRequest: settle(queue, b.receive(queue, 1)...), Action: commands.DeadLetterAction}
 		_, err := b.Nack(ctx, request)
@@ -159,8 +159,8 @@ func TestFullQueue(t *testing.T) {
 	b.verify()
 }
 
-// While a transaction of an SQL caller holds a full queue, a batch of a broker does not wait for its size: the
-// batch may have messages for other queues.
+// While an SQL transaction has locked the size counter of a queue with a limit, a broker's batch gets busy instead of
+// waiting, because it may also have messages for other queues.
 func TestHeldQueueIsBusy(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -281,7 +281,7 @@ func TestLimitIsChanged(t *testing.T) {
 	b.alter(limit(7))
 	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
 
-	// A poll that was under way when the queue got its limit is not counted at first.
+	// If a poll is uncommitted when the queue gets a limit, the size counter misses it until the next recount.
 	b.alter(limit(0))
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
@@ -294,7 +294,8 @@ func TestLimitIsChanged(t *testing.T) {
 	b.verify()
 	require.Equal(t, []string{"5"}, texts(t, b.pool, `select messages::text from leat.queue_sizes`))
 
-	// A running broker recounts the queue until such a poll has ended, however long that takes, and then no more.
+	// A running broker keeps recounting the queue's size until every poll that began before the limit was set has
+	// ended, and then stops.
 	views := projections.New(b.pool, slog.New(slog.DiscardHandler))
 	rounds := func() {
 		for range 4 {

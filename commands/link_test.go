@@ -243,7 +243,7 @@ func TestLinksKeepOrder(t *testing.T) {
 	b.link("t", "z", commands.Match{})
 	require.Contains(t, b.refused(eventstore.OrderLost, commands.LinkSpec{Source: "z", Target: "x"}).Message, "t -> z -> x -> y -> f")
 
-	// Dead letters have no order.
+	// Dead letters are unordered, so they must not be routed to a FIFO queue.
 	to := func(name string) commands.PolicyPatch { return commands.PolicyPatch{DeadLetterTo: &name} }
 	for target, way := range map[string]string{"f": "(dead letters) f", "x": "(dead letters) x -> y -> f", "g": "(dead letters) g"} {
 		_, err := b.AlterChannel(ctx, "", "s", to(target))

@@ -10,7 +10,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// manyKeys has 700 routing keys, which take about 500 append locks in a queue.
+// manyKeys is the SQL arguments for a batch with 700 routing keys. Some keys share a lock, so publishing it takes about
+// 500 append locks in a queue.
 const manyKeys = `array_fill('x'::text, array[700]), array(select n::text from generate_series(1, 700) n)`
 
 func fanoutToFIFO(t *testing.T, queues int) *pgxpool.Pool {

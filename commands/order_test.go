@@ -41,7 +41,7 @@ func TestOrderOfAStandardQueue(t *testing.T) {
 			for batch := range slices.Chunk(messages, 110) {
 				b.publish(to, batch...)
 			}
-			left := make([]int, size) // what the queue has
+			left := make([]int, size) // numbers of the messages still in the queue
 			for i := range left {
 				left[i] = i
 			}

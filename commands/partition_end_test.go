@@ -18,9 +18,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// G2, G4: partitions of the log end early, again and again, while two brokers and SQL callers
-// publish. No message is lost or overtakes another, and a reader of the settled log misses no
-// event.
+// G2, G4: the log switches to its next partition early, again and again, while two brokers and SQL callers publish. No
+// message is lost or overtakes another, and a reader that stays behind all open transactions misses no event.
 func TestG2G4PartitionsEndUnderLoad(t *testing.T) {
 	t.Parallel()
 	const (
@@ -36,7 +35,7 @@ func TestG2G4PartitionsEndUnderLoad(t *testing.T) {
 	wanted := int64(dbtest.Rounds(6, 60))
 	going := func() bool { return ended.Load() < wanted }
 	work, _ := errgroup.WithContext(ctx)
-	for range 2 { // each broker does this, at the same time
+	for range 2 { // simulates two brokers that maintain the partitions concurrently
 		work.Go(func() error {
 			for going() {
 				if _, err := pool.Exec(ctx, `select leat_core.make_partitions($1)`, size); err != nil {
@@ -140,7 +139,7 @@ func TestG2G4PartitionsEndUnderLoad(t *testing.T) {
 	brokers[0].verify()
 }
 
-// A partition ends only if it is old, and only if there is another one behind it.
+// The log switches to its next partition early only if the current one is old, and the next one exists.
 func TestPartitionEndsWhenOld(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -47,8 +47,8 @@ func TestReceiptFateReadsItsQueue(t *testing.T) { // not parallel: it counts wha
 		require.NoError(t, json.Unmarshal(text, &plans))
 		return plans[0].Plan.Hit + plans[0].Plan.Read
 	}
-	// The first call also reads the catalog. The next ones have a plan for the given
-	// numbers, and later ones a general plan.
+	// Warm up: the first call also reads the system catalog. The next calls use a custom query plan, and later ones a
+	// generic plan.
 	read()
 	for range 8 {
 		require.Less(t, read(), 50)

@@ -26,7 +26,8 @@ language sql set search_path = '' as $$
     from jsonb_to_record(leat_core.failure_policy(p) -> 'retry') r (strategy text, "baseDelay" float8, "maxDelay" float8, jitter float8)
 $$;
 
--- Copies a message into a point's parking queue. Returns false if there is no such queue.
+-- Copies a stream message into the queue where a replication point parks the messages that it gives up on. Returns
+-- false if there is no such queue.
 create function leat_core.park(p leat.points, stream text, place bigint, reason text, actor text) returns boolean
 language plpgsql set search_path = '' as $$
 begin
@@ -52,7 +53,7 @@ declare
     start record;
 begin
     perform leat_core.check_generation(p, stream, case when held < p.generation then held end);
-    select c.* into now_ -- the partition of an erased message is unknown: take the nearest cursor
+    select c.* into now_ -- an erased message has no known partition, so take the cursor nearest to its offset
     from leat.point_cursors c
     where c.channel_id = p.channel_id and c.name = p.name and c.partition = coalesce(own, c.partition)
     order by c.next_offset > place, c.next_offset desc

@@ -19,10 +19,10 @@ import (
 type PointCommit struct {
 	Stream, Point, Actor string
 	From                 eventstore.Offset
-	Last                 eventstore.StreamPosition // an epoch of 0 is not checked
+	Last                 eventstore.StreamPosition // last message to commit; a stream epoch of 0 skips the epoch check
 	Lease                eventstore.Lease          // for a group member: the partition lease under which it got the messages
-	Generation           eventstore.Position       // the point's generation at delivery; 0 skips the check
-	Reader               domain.Reader             // that got them; zero is not checked
+	Generation           eventstore.Position       // the point's generation (changed by a reset) at delivery; 0 skips the check
+	Reader               domain.Reader             // the subscriber that received the messages; zero skips the check
 }
 
 const advanceSQL = `-- commands.advancePoint
@@ -43,7 +43,7 @@ func (c PointCommit) run(ctx context.Context, tx pgx.Tx, identify bool) (moved b
 
 // PointPatch changes the filter and the failure policy of a point. nil keeps a setting.
 type PointPatch struct {
-	Match       *spec.Match // the type all, or the zero value, removes the filter
+	Match       *spec.Match // the new filter; a match of type "all", or the zero value, removes it
 	MaxAttempts *int        // failed attempts after which the point gives up on a message
 	ParkIn      *string     // the queue for such messages; "": the point stops instead
 	Retry       *spec.RetryPatch
@@ -67,9 +67,9 @@ type PointFailure struct {
 	Offset               eventstore.Offset
 	Reason               string
 	Lease                eventstore.Lease    // for a group member: the partition lease under which it got the message
-	Generation           eventstore.Position // the point's generation at delivery; 0 skips the check
-	Reader               domain.Reader       // that got it; zero is not checked
-	ReportID             int64               // a repetition of the last report with its ID counts no attempt; 0 is none
+	Generation           eventstore.Position // the point's generation (changed by a reset) at delivery; 0 skips the check
+	Reader               domain.Reader       // the subscriber that received the message; zero skips the check
+	ReportID             int64               // idempotency key: repeating the last report counts no further attempt; 0: no key
 }
 
 const failSQL = `-- commands.failPoint
@@ -106,7 +106,7 @@ func (b Broker) SkipPoint(ctx context.Context, actor, stream, point string, offs
 	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(skipSQL, stream, point, offset, storable(reason), actor))
 }
 
-// storable makes a reason valid text, because errors may quote any payload.
+// storable turns a failure reason into text that PostgreSQL can store, because errors may quote binary payloads.
 func storable(reason string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(reason, "\x00", " "), "?")
 }

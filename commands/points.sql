@@ -21,7 +21,8 @@ language sql stable set search_path = '' as $$
     select min(c.next_offset) from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name
 $$;
 
--- Refuses a reader that began in another generation of the point, or from which another one has taken over. Nulls are not checked.
+-- Raises an error if the point has a new generation (after a reset, skip or filter change) since the reader began, or
+-- if another reader has taken over. Null arguments are not checked.
 create function leat_core.check_generation(p leat.points, stream text, generation bigint, reader bigint default null) returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -33,7 +34,8 @@ begin
 end
 $$;
 
--- Returns the generation in which this transaction has last called leat.read_point for a point, or null.
+-- Returns the generation (which each reset changes) that a point had when this transaction last called leat.read_point
+-- for it, or null.
 create function leat_core.generation_read(p leat.points) returns bigint
 language sql stable set search_path = '' as $$
     select (nullif(current_setting('leat.points_read', true), '')::jsonb ->> (p.channel_id || '/' || p.name))::bigint
@@ -76,7 +78,7 @@ begin
     p := leat_core.find_point(stream, point, held is null); -- reread, in case the point was reset during the lock wait
     perform leat_core.check_generation(p, stream, generation);
     if now_.next_offset > last then
-        return false; -- also for a former reader, which repeats a request whose response was lost
+        return false; -- already committed; no error even for a replaced reader that retries after a lost response
     elsif reader <> p.reader or now_.name is null or now_.lease <> held then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
     elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_for(
@@ -171,7 +173,7 @@ begin
     if p.failures @> jsonb_build_object('offset', first, 'generation', p.generation)
         and to_timestamp((p.failures ->> 'retryAt')::float8) > clock_timestamp()
     then
-        first := null; -- the backoff has not ended
+        first := null; -- return no messages until the retry backoff has ended
     end if;
     -- With a filter, a call examines at most 10,000 messages beyond the first match.
     for n in 0 .. case when p.match is null then 0 else 9999 / page end loop

@@ -13,9 +13,9 @@ const (
 
 // What a full queue does.
 const (
-	Reject           = "reject"           // it refuses publishes
-	DeadLetterOldest = "deadLetterOldest" // its oldest messages become dead letters; not in a FIFO queue
-	DropOldest       = "dropOldest"       // its oldest messages are removed, or go to DeadLetterTo; not in a FIFO queue
+	Reject           = "reject"           // a full queue refuses publishes
+	DeadLetterOldest = "deadLetterOldest" // a full queue dead-letters its oldest messages; not for FIFO queues
+	DropOldest       = "dropOldest"       // a full queue drops its oldest messages, or sends them to DeadLetterTo; not for FIFO
 )
 
 // Policy says how a channel treats its messages. docs/reference/settings.md describes the fields and their

@@ -118,7 +118,7 @@ func TestF04FallbackPoll(t *testing.T) {
 	require.Less(t, time.Since(start), 3*time.Second)
 }
 
-// One wake-up names the queue with a message, and one names none.
+// A waiting poll wakes up both on a notification for its own queue and on one for all channels.
 func TestWake(t *testing.T) {
 	t.Parallel()
 	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})
@@ -239,7 +239,7 @@ func TestPollsShareClaims(t *testing.T) {
 	b.verify()
 }
 
-// A caller that leaves during its claim keeps no message.
+// If a poll is cancelled while the broker is leasing messages for it, none of them stays leased to it.
 func TestPollAbandoned(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
@@ -307,7 +307,7 @@ func TestF17CopiesAge(t *testing.T) {
 	}, timeout, 10*time.Millisecond, "a copy starves")
 }
 
-// Messages are published, and given back out of order. The bounds of the scans never
+// Messages are published, and given back out of order. Polls scan only a bounded range of the queue, which must never
 // exclude a ready message.
 func TestPollBoundsForgetNothing(t *testing.T) {
 	t.Parallel()

@@ -9,7 +9,8 @@ import (
 	"leat/commands"
 )
 
-// G5: only a user delivers a non-retryable dead letter again, and its key waits as long as it is there.
+// G5: a circuit breaker never uses a non-retryable dead letter as its probe (trial delivery). Only a user can recover
+// it, and its key stays blocked while it is there.
 func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -38,11 +39,12 @@ func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: ids[:1]})
 	require.NoError(t, err)
 	b.verify()
-	decline() // the next message is the probe
+	decline() // fails the key's next message, which is now the circuit's probe (trial delivery)
 	unprobed()
 	require.Equal(t, []string{"2 non_retryable", "3 circuit_open"}, b.causes())
 
-	// Once a user has let the key pass it, neither a later probe nor its success recovers it.
+	// Once a user has closed the circuit and left the non-retryable dead letter behind, no later probe (trial delivery)
+	// recovers it, even a successful one.
 	b.shut("k", false)
 	b.publishTexts("f", "k", "4")
 	b.reject(b.take("f", "k"))

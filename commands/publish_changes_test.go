@@ -109,7 +109,7 @@ func testPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
 			}
 		}
 	})
-	// settled waits until each broker has published between two changes.
+	// settled waits until each broker has published a message while no change to the queue was in progress.
 	settled := func() {
 		change.Add(1)
 		enough := stored.Load() + 8

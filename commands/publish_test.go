@@ -249,7 +249,7 @@ func TestF23BytesSurvive(t *testing.T) {
 			Headers: []byte(`{"traceId":"1","TRACEID":"2","x-é":"3","n":1234567890123456789}`),
 		})
 	}
-	for range 2 { // the second time after a retry
+	for range 2 { // check the first delivery, and the redelivery after a retry
 		got := b.receive("q", len(want))
 		for i, d := range got {
 			require.Equal(t, want[i], d.Payload)
@@ -321,8 +321,8 @@ func TestPublishWaitsForHeldDedup(t *testing.T) {
 	require.True(t, second.Messages[0].Duplicate)
 }
 
-// FS8: a publish is repeated while one of its keys is held, and refused as busy. The broker
-// must still know the messages that it repeats.
+// FS8: a repeated publish fails as busy, because another transaction has locked one of its keys. The next repetition
+// must still be recognized as a duplicate.
 func TestFS8DedupOutlivesBusyRepeat(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -368,8 +368,8 @@ func TestFS8NoDuplicateOfRefused(t *testing.T) {
 		require.NoError(t, err)
 		return statuses
 	}
-	// The first is refused because of another message of its request. The second was a
-	// duplicate of the first, and the third a duplicate of the second.
+	// Request 1 is refused because one of its messages has a dedup conflict. Request 2 shares a dedup ID with request
+	// 1, and request 3 with request 2, so both fail as busy instead of counting as duplicates.
 	require.Equal(t, "refused_with_request dedup_conflict busy refused_with_request busy stored",
 		publish([]int{1, 1, 2, 2, 3, 4}, "a", "used", "a", "c", "c", "d"))
 	require.Equal(t, "ready:2", b.states("f"))
@@ -403,7 +403,7 @@ func TestPublishGivesUpOnHeldKey(t *testing.T) {
 	defer cancel()
 	_, err = b.Publish(short, commands.PublishRequest{Channel: "f", Messages: req.Messages[1:]})
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	b.stop() // its last try may still run
+	b.stop() // the broker may still be running its last attempt at the timed-out publish
 	require.NoError(t, tx.Rollback(ctx))
 	require.Equal(t, "ready:1", b.states("f"))
 }

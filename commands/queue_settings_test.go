@@ -74,7 +74,8 @@ func TestMessageTTL(t *testing.T) {
 	require.Equal(t, []string{"10", "20", "10", "never"}, hours("q"))
 }
 
-// In a queue with a lower maxPriority, higher priorities count the same. In other queues they count again.
+// A queue caps the priorities of its messages at its maxPriority. When they move on to another queue, their original
+// priorities apply again.
 func TestMaxPriority(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

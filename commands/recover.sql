@@ -57,7 +57,7 @@ language plpgsql security definer set search_path = '' as $$
 declare
     id     integer := (leat_core.live_channel(queue, kind => 'queue')).id;
     kind   leat.event_kind := case when target is null then 'message.recovered' else 'message.redriven' end;
-    -- With a target, a message costs as much as a publish, so pages are smaller.
+    -- Moving a dead letter to a target channel costs as much as a publish, so smaller pages are used for that.
     page   integer := case when target is null then 100000 else 10000 end;
     filter leat.dead_filter := row(routing_key, reason, detail, error_class, died_after, coalesce(died_before, clock_timestamp()), null);
     after  bigint := 0;

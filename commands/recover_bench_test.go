@@ -14,10 +14,11 @@ import (
 const (
 	manyDead      = 1_000_000
 	recoverWithin = 10 * time.Second
-	recoverWAL    = 2 // bytes for each message
+	recoverWAL    = 2 // bytes of WAL allowed per recovered message
 )
 
-// deadSQL makes a million dead letters, in the runs in which they were published.
+// deadSQL makes a million dead letters, which stay grouped in the runs (multi-message queue rows) in which they were
+// published.
 const deadSQL = `
 do $$ begin
     for i in 1..100 loop
@@ -31,7 +32,8 @@ func BenchmarkRecoverFIFO(b *testing.B) { benchRecover(b, commands.FIFO, 10) }
 
 func BenchmarkRecoverOneFIFOKey(b *testing.B) { benchRecover(b, commands.FIFO, 1) }
 
-// Dead letters that died one by one, between others: each is a run of its own.
+// Recovers messages that were dead-lettered one by one, between others, so that each has its own row in
+// leat.queue_runs.
 func BenchmarkRecoverScattered(b *testing.B) {
 	for mode, keys := range map[string]int{commands.Standard: 1, commands.FIFO: 1000} {
 		b.Run(mode, func(b *testing.B) {
@@ -52,7 +54,7 @@ func BenchmarkRecoverScattered(b *testing.B) {
 	}
 }
 
-// scatter adds n dead letters of several keys to q, each in a run of its own.
+// scatter adds n dead letters of several keys to q, each in its own row of leat.queue_runs.
 func (x *bench) scatter(b *testing.B, n, keys int) {
 	b.Helper()
 	_, err := x.pool.Exec(ctx, `truncate leat.queue_runs, leat.lanes`)

@@ -60,7 +60,7 @@ func (b broker) recover(req commands.RecoverRequest) commands.DeadLettersResult 
 	return res
 }
 
-// failures returns the codes of the messages that stayed.
+// failures returns the error code of each dead letter that the command left in place.
 func failures(r commands.DeadLettersResult) map[eventstore.MessageID]eventstore.Code {
 	codes := map[eventstore.MessageID]eventstore.Code{}
 	for _, f := range r.Failed {
@@ -123,8 +123,8 @@ func ids(deliveries []commands.Delivery) []eventstore.MessageID {
 	return out
 }
 
-// Messages are recovered from the middle of a run. They stay in order with the rest of the
-// run, which is recovered later.
+// Messages are recovered from the middle of a run (a batch stored as one queue row). They stay in order with the rest
+// of the run, which is recovered later.
 func TestG4RecoveredMessagesOfARunKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -138,7 +138,7 @@ func TestG4RecoveredMessagesOfARunKeepTheirOrder(t *testing.T) {
 	require.Equal(t, numbered(7), payloads(b.receive("q", 7)))
 }
 
-// kill makes dead letters of all waiting messages, in whole runs.
+// kill dead-letters all waiting messages, without splitting their runs (multi-message queue rows).
 func (b broker) kill(queue string) {
 	b.t.Helper()
 	_, err := b.pool.Exec(ctx, `
@@ -335,8 +335,8 @@ func TestF13TTLDoesNotTravelIntoTheDeadLetters(t *testing.T) {
 	})
 }
 
-// A copy is found by the event that lists it. This event comes after those of all other
-// copies that were made at the same time.
+// Recover looks up a routed copy through the event that lists it. It must find that event even behind those of many
+// other copies made at the same time.
 func TestRecoverCopyOfMany(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -451,7 +451,7 @@ func TestG5RecoverBehindACircuit(t *testing.T) {
 		texts(t, b.pool, `select data::text from leat.events where kind = 'message.recovered' and data is not null`))
 }
 
-// leat.recover does the same in the caller's transaction.
+// The SQL function leat.recover recovers dead letters in the caller's transaction.
 func TestRecoverFromSQL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

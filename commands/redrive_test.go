@@ -74,7 +74,7 @@ func TestRedriveIntoNowhere(t *testing.T) {
 	b.verify()
 }
 
-// leat.recover does the same in the caller's transaction.
+// The SQL function leat.recover redrives dead letters to another channel in the caller's transaction.
 func TestRedriveFromSQL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -143,7 +143,7 @@ func TestDeadLettersOfWhatIsAboutToBeDeleted(t *testing.T) {
 		}
 		nacked <- err
 	}()
-	b.waitStates("other", "ready:1") // sweeps continue
+	b.waitStates("other", "ready:1") // the pending deletion does not block the sweeper's work on other queues
 	deleted()
 	require.NoError(t, <-nacked)
 	b.verify()
@@ -174,8 +174,8 @@ func (b broker) deleteBehindAPublish(name, channel string) func() {
 	}
 }
 
-// The cost of a redrive does not grow with the square of the number of runs. They are split
-// once, and not for each row of the deletion.
+// The cost of a redrive must not be quadratic in the number of runs (multi-message queue rows). The runs are split
+// once, not again for each deleted row.
 func TestRedriveSplitsOnce(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -19,7 +19,7 @@ import (
 // Relay intervals and page size.
 const (
 	relaysEvery  = time.Second // interval for discovering relays, and for retrying one that fails
-	relayPage    = 1000        // rows of one transaction
+	relayPage    = 1000        // outbox rows relayed per transaction
 	relayTimeout = 30 * time.Second
 )
 

@@ -99,8 +99,8 @@ declare
     table_   record;
     wrong    text;
     sequence text;
-    same     boolean; -- the cluster is the same
-    anew     boolean; -- the offsets have started again
+    same     boolean; -- the table is still in the same PostgreSQL cluster
+    anew     boolean; -- the offset numbering of the table has restarted
     last     bigint;
 begin
     select s.system_identifier as cluster, c.oid as relation, c.relfilenode as node into table_
@@ -225,7 +225,7 @@ begin
         having count(*) > 0 $q$, relay.source)
     into last, ids
     using relay.channel_id, nullif(relay.key, ''), 'relay:' || relay.name, transactions, offsets;
-    return coalesce(last, cardinality(offsets)); -- null: another session has just deleted these rows
+    return coalesce(last, cardinality(offsets)); -- last is null if another session has just deleted these rows
 end
 $$;
 

@@ -263,7 +263,7 @@ func TestRelayRestored(t *testing.T) {
 	write(3)
 	require.Equal(t, 3, b.step("r"))
 	for range 3 {
-		write(4) // not moved before the restore
+		write(4) // rows that the relay has not yet published at the time of the restore
 		restored()
 		write(2) // written after the restore, before the relay runs
 		require.Equal(t, 6, b.step("r"))
@@ -333,7 +333,7 @@ func TestRelayBadRow(t *testing.T) {
 	}, timeout, 10*time.Millisecond)
 	require.Equal(t, []string{"1", "2"}, b.published("q"))
 	require.ErrorContains(t, b.SkipRelay(ctx, "test", "r", 4), "must be that of the next row, 3, not 4")
-	require.NoError(t, b.SkipRelay(ctx, "test", "r", 3)) // the relay also tries again at once, not only after its usual time
+	require.NoError(t, b.SkipRelay(ctx, "test", "r", 3)) // skipping also makes the relay retry at once, without its usual delay
 	require.Eventually(t, func() bool { return len(b.published("q")) == 3 }, timeout, 10*time.Millisecond)
 	require.Empty(t, texts(t, b.pool, "select failure from leat.relays where failure is not null"))
 	require.NoError(t, b.DeleteRelay(ctx, "test", "r"))

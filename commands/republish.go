@@ -41,13 +41,13 @@ type RepublishRequest struct {
 type ResumeRequest struct {
 	ID       eventstore.Position
 	Actor    string
-	Progress func(eventstore.Republish) // as in RepublishRequest
+	Progress func(eventstore.Republish) // called with the state at the start and after each transaction
 }
 
 // republish extends eventstore.Republish with fields that only the commands need.
 type republish struct {
 	eventstore.Republish
-	run   int                 // number of the current run; older runs are refused
+	run   int                 // incremented by each resume; a caller with an older number is refused
 	ends  eventstore.Position // where the range ends; 0 for a stream, whose offsets have no gaps
 	state string              // row of leat.republishes, as text
 }
@@ -278,7 +278,7 @@ func (r *republisher) page(ctx context.Context, size int) error {
 		if !busy || time.Since(begin) > republishTimeout {
 			return err
 		}
-		if size > 1 { // a smaller page may get the messages before the blocked one through
+		if size > 1 { // a smaller page may still publish the messages that precede the blocked one
 			size /= 2
 			continue
 		}

@@ -56,7 +56,7 @@ begin
         plan.next := coalesce(
             greatest(from_offset, leat_core.offset_at(channel.id, since, 0, ends), leat_core.offset_at(channel.id, 'infinity', 0, ends, from_position)),
             leat_core.offset_at(channel.id, '-infinity', 0, ends));
-        if from_offset is null then -- retention may have kept isolated messages from the trimmed range
+        if from_offset is null then -- start after the trimmed range, from which retention may have kept isolated messages
             plan.next := greatest(plan.next, least((select s.first_offset from leat.streams s where s.channel_id = channel.id),
                 leat_core.offset_at(channel.id, 'infinity', 0, ends, coalesce((select b.first_position from leat.log_begin b), 1))));
         end if;
@@ -200,7 +200,7 @@ begin
     select g.low, g.high into gap
     from (
         select 0, b.first_position - 1 from leat.log_begin b
-        where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- not a gap if retention kept all of the page
+        where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- dropped history is no gap if retention kept every message of this page
             select count(*) from leat_core.stream_contents(r.source_id, r.next, (upto - r.next + 1)::integer) m) else true end
         union all
         select l.low, l.high from leat.log_gaps l

@@ -253,8 +253,8 @@ func TestRepublishThroughLinks(t *testing.T) {
 	b.verify()
 }
 
-// Several clients publish through an exchange in one transaction. The republish keeps the
-// order of each key, wherever a page ends. The copies are listed by other events.
+// Several clients publish through an exchange in one transaction, so their copies are spread over several events. The
+// republish keeps the order of each key, wherever a page ends.
 func TestRepublishKeepsTheOrderOfKeys(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

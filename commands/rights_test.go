@@ -298,7 +298,7 @@ func TestBrokerWithoutOwnership(t *testing.T) {
 	require.EqualValues(t, 20, held)
 	b.verify()
 
-	// After a leap, the log has partitions to make, and to drop.
+	// Advance the position sequence far enough that the broker has to create log partitions, and can drop old ones.
 	exec(t, pool, `select setval('leat.position_seq', last_value + 65536) from leat.position_seq`)
 	store := eventstore.New(as)
 	require.NoError(t, store.MakePartitions(ctx))

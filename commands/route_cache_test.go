@@ -48,7 +48,8 @@ func TestLinkRoutesTheNextPublishAtEveryBroker(t *testing.T) {
 	require.Equal(t, []string{"q"}, routedTo())
 }
 
-// The planner scans all links for a source if one exchange has them all. It must not do so for each target.
+// If one exchange has all links, PostgreSQL looks up a channel's links with a full table scan. Loading the routes must
+// not repeat that scan for each target.
 func TestLoadingRoutesReadsEachLinkTwice(t *testing.T) {
 	t.Parallel()
 	const links = 500
@@ -77,7 +78,7 @@ func TestLoadingRoutesReadsEachLinkTwice(t *testing.T) {
 	}))
 }
 
-// routes compares Go with SQL, here for each pair of header values.
+// Routing in Go and in SQL must agree for each pair of header values. The helper routes compares the two.
 func TestRoutesByStructuredHeaders(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

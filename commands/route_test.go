@@ -45,7 +45,8 @@ type letter struct{ channel, key, headers string }
 // copied is a queue that gets a copy, with the routing key of the copy.
 type copied struct{ target, key string }
 
-// routes returns where letters go, with the settings of a publish. Routing in Go has to agree.
+// routes returns where SQL routes the given messages, under the database settings of a publish. It checks that routing
+// in Go agrees.
 func (b broker) routes(letters ...letter) [][]copied {
 	b.t.Helper()
 	got := make([][]copied, len(letters))
@@ -83,7 +84,7 @@ func (b broker) routes(letters ...letter) [][]copied {
 	return got
 }
 
-// compiledRoutes returns where a broker's routing table sends a letter.
+// compiledRoutes returns where a broker's in-memory routing table sends a message.
 func (b broker) compiledRoutes(l letter) (got []copied) {
 	b.t.Helper()
 	var source eventstore.ChannelID
@@ -100,7 +101,7 @@ func (b broker) compiledRoutes(l letter) (got []copied) {
 	return got
 }
 
-// reaches reports whether a letter gets from one channel to another.
+// reaches reports whether a message with this key is routed from channel to target.
 func (b broker) reaches(channel, key, target string) bool {
 	b.t.Helper()
 	return slices.ContainsFunc(b.routes(letter{channel, key, ""})[0], func(c copied) bool { return c.target == target })

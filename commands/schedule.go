@@ -21,7 +21,7 @@ import (
 // Scheduler intervals.
 const (
 	schedulesEvery     = time.Second            // longest pause between checks for due schedules
-	minSchedulePause   = 20 * time.Millisecond  // maximum pause after publishing a message
+	minSchedulePause   = 20 * time.Millisecond  // after a publish, the pause before the next check is cut to this
 	scheduleRetryDelay = 250 * time.Millisecond // pause after an error
 	scheduleTimeout    = 10 * time.Second
 )

@@ -16,7 +16,7 @@ func TestSchedulesOverClockChanges(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		zone, cron, after string
-		runs              string // day, time and offset
+		runs              string // expected runs, each as day of the month, time and UTC offset
 	}{
 		{"Europe/Berlin", "30 2 * * *", "2026-03-28T12:00:00+01:00", "29T03:30+02 30T02:30+02"},
 		{"Europe/Berlin", "30 2 * * *", "2026-10-24T12:00:00+02:00", "25T02:30+02 26T02:30+01"},

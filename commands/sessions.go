@@ -19,7 +19,8 @@ const (
 	ticketTTL   = 30 * time.Second
 )
 
-// newVersionSQL bumps the access version before sessions change, so that all brokers notice.
+// newVersionSQL increments the version of the access data before sessions change, so that all brokers notice the
+// change.
 const newVersionSQL = `-- commands.newVersion
 update leat.access
 set version = gen_random_uuid()`
@@ -29,7 +30,7 @@ type SessionSpec struct {
 	User   string     // a user, or a person who logged in through OIDC
 	Claims []string   // OIDC claims; nil for a local user
 	Login  string     // id of the token or the session with which the user logs in; "" for other credentials
-	Until  *time.Time // expiry of any other credentials used to log in; nil: never
+	Until  *time.Time // expiry of login credentials other than a token or session; nil: never
 	Secret Secret
 }
 

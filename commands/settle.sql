@@ -17,7 +17,7 @@ create function leat_core.settle(
     span        interval default null,
     reason      text default null,
     error_class text default null,
-    running     interval[] default null, -- see leat_core.extend_to_timeout
+    running     interval[] default null, -- per receipt, how long a handler has had the message; null: since delivery
     stack       text default null,
     out statuses    smallint[], -- for each receipt: 0 settled, 1 not in flight
     out lease_until timestamptz,
@@ -45,8 +45,8 @@ begin
         action := 'non_retryable';
     end if;
     if channel.dead_letter_to is not null and action not in ('release', 'extend') then
-        -- This lock comes before the locks of runs. leat_core.delete_channel takes them in the same
-        -- order.
+        -- Lock the dead-letter channel before the rows of leat.queue_runs. leat_core.delete_channel uses the same
+        -- order, which avoids a deadlock.
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel.dead_letter_to);
     end if;
     select h.* into held from leat_core.hold_receipts(now_, queue, channel.mode = 'fifo', deliveries, message_ids) h;
@@ -160,8 +160,8 @@ declare
     purged bigint := 0;
 begin
     perform leat_core.need_views();
-    -- Routing keys that appear after this statement keep their messages: a transaction takes runs
-    -- only from lanes that it has locked.
+    -- Lock the lanes (one row per FIFO key), because a transaction may only remove messages of keys that it has locked.
+    -- Keys that appear after this statement keep their messages.
     lanes := array(select l.routing_key from leat.lanes l where l.channel_id = queue and l.state <> $LANE_GONE order by l.routing_key for update);
     loop
         purged := purged + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, array(
@@ -169,7 +169,8 @@ begin
             where r.channel_id = queue and r.state <= $DELAYED
               and (not r.fifo or r.routing_key in (select u.key from unnest(lanes) u (key)))
             for update))).size;
-        -- A transaction that the statement has waited for may have split runs into new rows.
+        -- Repeat until nothing is left: while the purge waited for a lock, another transaction may have moved messages
+        -- into new rows.
         exit when not exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and not r.fifo and r.first_id <= upto);
     end loop;
     return purged;

@@ -137,7 +137,7 @@ func TestG8BadNacks(t *testing.T) {
 // is refused.
 func TestG3SettlementsOnce(t *testing.T) {
 	t.Parallel()
-	same := map[string][]string{ // settlements that may follow each other
+	same := map[string][]string{ // for each first settlement, the later ones that count as its repetition
 		"ack": {"ack"}, "retry": {"retry"}, "deadLetter": {"deadLetter", "retry", "discard"}, "discard": {"discard"}, "release": {"release"},
 	}
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
@@ -176,8 +176,8 @@ func TestG3SettlementsOnce(t *testing.T) {
 	}
 }
 
-// Messages that were delivered together are acked and nacked at the same time. Each
-// settlement splits their runs, and still finds its own messages.
+// Messages that were delivered together are acked and nacked at the same time. Each settlement splits the queue rows
+// that they share, and must still find its own messages.
 func TestSettlementsOfOneDeliveryMeet(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
@@ -248,7 +248,7 @@ func TestF08StaleReceipt(t *testing.T) {
 func TestF08ExpiredBeforeTheSweep(t *testing.T) {
 	t.Parallel()
 	running := setup(t)
-	running.stop() // there is no sweeper
+	running.stop() // stop the broker, so that no sweeper handles the expired lease
 	b := running
 	b.Broker = commands.New(commands.Config{Pool: running.pool})
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -430,7 +430,7 @@ func TestPurge(t *testing.T) {
 	}
 }
 
-// G9: acks that wait for locks, in however many queues, leave a turn to those of another queue.
+// G9: acks that are blocked on locks, in however many queues, do not starve the acks of another queue.
 func TestG9HeldAcksOfOtherQueues(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -29,7 +29,7 @@ type broker struct {
 	pool *pgxpool.Pool
 	stop func() // ends Run and waits for it; called at the end of the test
 
-	tasks *manualTasks // nil if the tasks run by themselves
+	tasks *manualTasks // background tasks for the test to trigger; nil if they run periodically
 }
 
 // setup runs a broker until the end of the test. See periodic for when its tasks run.

@@ -64,8 +64,8 @@ begin
             c.headers::jsonb, c.priority, c.attempt, c.published_at, c.lease_until, c.published_to, leat_core.cause_ids(c.causes)
         from leat_core.claim(entry.id, array[max], array[lease], array[actor], routing_keys, null, 1, true) c
     loop
-        -- The claim may have found messages that were committed after its own statement began. Only a later
-        -- statement sees their large payloads, and their channels.
+        -- The statement that leased the messages may have found some that were committed after its snapshot. Only a
+        -- later statement sees their large payloads, and their channels.
         if payload is null then
             select e.payload, coalesce(poll.headers, e.headers) into payload, headers from leat_core.event(origin_message_id) e;
         end if;

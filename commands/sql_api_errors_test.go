@@ -42,7 +42,8 @@ func TestRefusalsInSQL(t *testing.T) {
 		`leat.open_circuit('q', 'k')`:                                                 {"Queue 'q' is not FIFO, so it has no circuits.", "queue", none},
 		`leat.recover('q', '{1}', target => 'q')`:                                     {"to must be another channel than the queue: leave it out to recover into the queue", "to", none},
 		`leat.declare_link('f', 'q', 'all', pattern => 'a')`:                          {"match.pattern does not go with match type all: it is for exact and topic", "match.pattern", none},
-		// A value that the API cannot show would hide all other waiting messages.
+		// Values that the API cannot encode are rejected, because one such message would break the listing of all
+		// waiting messages.
 		`leat.publish('q', '1'::bytea, deliver_at => 'infinity')`:                                                 {"deliverAt must be at most 24 h ago and at most 10 years ahead", "deliverAt", 0},
 		`leat.publish('q', '1'::bytea, expires_at => 'infinity')`:                                                 {"expiresAt must be in the future and at most 10 years ahead", "expiresAt", 0},
 		`leat.publish('q', '1'::bytea, headers => ('{"a":' || repeat('[', 32) || repeat(']', 32) || '}')::jsonb)`: {"headers must not have more than 32 levels", "headers", 0},

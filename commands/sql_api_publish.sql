@@ -61,7 +61,8 @@ begin
 end
 $$;
 
--- Returns the data that causes add to the event of a message, or null if there are none.
+-- Returns the event data that lists the causes of a message (ids of the messages that led to it), or null if there are
+-- none.
 create function leat_core.causes_data(caused_by bigint[]) returns jsonb
 language plpgsql immutable as $$ -- runs under its callers' settings
 begin
@@ -143,7 +144,7 @@ language plpgsql set search_path = '' as $$
 declare
     entry  leat.channels := leat_core.live_channel(channel);
     count  integer := coalesce(cardinality(payloads), 0);
-    type   text := replace(left(pg_typeof(payloads)::text, -2), '"', ''); -- the caller may have quote_all_identifiers
+    type   text := replace(left(pg_typeof(payloads)::text, -2), '"', ''); -- strips the quotes that appear if the caller has set quote_all_identifiers
     bytes  bytea[];
     bad    record;
 begin
@@ -163,7 +164,7 @@ begin
             using errcode = 'LE003', column = 'payload';
     elsif type not in ('text', 'character varying', 'json') then
         raise exception 'payload must be text, json or bytea, not %: cast it', type using errcode = 'LE003', column = 'payload';
-    else -- text that looks like a bytea literal becomes null
+    else -- text payloads: one that looks like a bytea literal becomes null, which marks it as invalid
         bytes := array(
             select case when not starts_with(u, E'\\x') or u !~ E'^\\\\x[[:xdigit:][:space:]]*$' then convert_to(u, 'UTF8') end
             from unnest(payloads::text[]) u);

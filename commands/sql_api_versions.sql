@@ -18,14 +18,14 @@ declare
     channel leat.channels;
     held    integer;
 begin
-    loop -- the stream may be deleted while this waits
+    loop -- repeat the lookup, because the stream may be deleted during the lock wait
         channel := leat_core.versioned_stream(stream);
         exit when not hold or channel.id = held;
         held := channel.id;
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), held);
         perform leat_core.take_append_locks(array[leat_core.append_lock(held, '')], true);
     end loop;
-    if hold and current_setting('transaction_isolation') <> 'read committed' then -- fails if the snapshot misses an append
+    if hold and current_setting('transaction_isolation') <> 'read committed' then -- force a serialization failure if the stream has grown since the snapshot
         perform from leat.stream_heads h where h.channel_id = held for share;
     end if;
     -- Check the expected versions by simulating the append of one message.

@@ -44,7 +44,7 @@ func TestG2CommitWithoutStandby_System(t *testing.T) {
 		}()
 		return responses
 	}
-	// The sweeper waits, too.
+	// Filter by query text, because the sweeper's commits also wait for the standby.
 	waiting := `select count(*) from pg_stat_activity where wait_event = 'SyncRep' and query ~ 'commands.(publish|ack|outcomes)'`
 
 	standby.Kill()

@@ -35,17 +35,17 @@ func TestG7OffsetsInCommitOrder(t *testing.T) {
 	write := func(i int) error {
 		payload := strings.Repeat("x", i+1)
 		switch i % 4 {
-		case 0: // through a broker
+		case 0: // publish directly through a broker
 			_, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", payload)}})
 			if err != nil {
 				return err
 			}
-		case 1: // through an exchange of another broker
+		case 1: // publish through an exchange, on another broker
 			_, err := other.Publish(ctx, commands.PublishRequest{Channel: "x", Messages: []commands.Message{message("", payload)}})
 			if err != nil {
 				return err
 			}
-		default: // in a transaction of the test
+		default: // publish in the test's own transaction
 			tx, err := b.pool.Begin(ctx)
 			if err != nil {
 				return err
@@ -93,8 +93,8 @@ func TestG7OffsetsInCommitOrder(t *testing.T) {
 	b.verify()
 }
 
-// watchGrow reads a stream again and again. Each result must begin with the last result,
-// and agree with the head.
+// watchGrow reads a stream again and again. Each result must begin with the previous one, and agree with the stream's
+// recorded end offset.
 func (b broker) watchGrow(ctx context.Context, channel eventstore.ChannelID) error {
 	var before []eventstore.MessageID
 	for ctx.Err() == nil {
@@ -144,8 +144,8 @@ func TestG7RepeatableRead(t *testing.T) {
 	b.verify()
 }
 
-// While a session holds an old snapshot, all versions of a stream's head stay. A publish
-// costs the same, because it finds the greatest offset at once.
+// While a session holds an old snapshot, vacuum cannot remove the old versions of the row with a stream's end offset. A
+// publish must not get slower, because it finds the greatest offset at once.
 func TestF40HeldHorizonOfAStream(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.stop() // a sweeper would also read index entries
@@ -157,7 +157,7 @@ func TestF40HeldHorizonOfAStream(t *testing.T) { // not parallel: it counts what
 	_, err = held.Exec(ctx, `select count(*) from leat.stream_heads`)
 	require.NoError(t, err)
 
-	// Each publish is a transaction, so that it leaves a version behind.
+	// Each publish is its own transaction, so that it leaves a dead row version behind.
 	const publishes = 5000
 	_, err = b.pool.Exec(ctx, `do $$ begin
 		for i in 1..5000 loop

@@ -96,7 +96,7 @@ func TestStreamPublish(t *testing.T) {
 	require.Empty(t, texts(t, b.pool, `select routing_key from leat.lanes where state <> 3`))
 }
 
-// A publish that is rolled back returns its offsets. The next publisher waits for this.
+// A publish that is rolled back frees its offsets for the next publisher, which waits for the transaction to end.
 func TestStreamPublishTx(t *testing.T) {
 	t.Parallel()
 	b := serve(t, dbtest.New(t), commands.Config{PublishWait: 300 * time.Millisecond})
@@ -283,7 +283,7 @@ func TestStreamLinks(t *testing.T) {
 	b.link("s", "t", commands.Match{})
 	b.link("t", "q", commands.Match{})
 
-	b.publishTexts("x", "a", "1", "2", "3") // all messages are alike
+	b.publishTexts("x", "a", "1", "2", "3") // a batch whose messages differ only in their payloads
 	for _, m := range []commands.Message{message("b", "4"), {RoutingKey: "a", Payload: []byte("5"), Priority: 3, Delay: time.Hour, TTL: 2 * time.Hour}} {
 		b.publish("x", m)
 	}

@@ -18,7 +18,7 @@ import (
 const (
 	sweepEvery  = core.SweepEvery
 	sweepAtMost = core.SweepAtMost
-	sweepMargin = 10 * time.Second // how far a bounded sweep looks back
+	sweepMargin = 10 * time.Second // an incremental sweep looks back to this long before the previous sweep
 	sweepWaste  = 1000             // if a full sweep reads more dead index entries than this, the next one waits for sweepMargin
 	trimEvery   = time.Second
 	trimPage    = 5000 // messages trimmed per transaction
@@ -35,7 +35,7 @@ type Sweeper struct {
 	Wake func(channels ...eventstore.ChannelID)
 
 	alarm *core.Alarm
-	full  core.Pacer // a full sweep is slow while any session holds an old snapshot
+	full  core.Pacer // limits full sweeps, which are slow while any session holds an old snapshot
 	calm  time.Time  // there is no full sweep before this time
 	last  time.Time  // time of the last successful sweep, by the server's clock
 }

@@ -115,8 +115,8 @@ func TestF07HeadHidesItsKey(t *testing.T) {
 	require.Equal(t, []string{"2", "3", "4"}, texts(t, pool, `select convert_from(payload, 'UTF8') from leat.poll('f')`))
 }
 
-// G4: an open publish of a key hides no committed message. A lane that became empty
-// meanwhile is found again.
+// G4: an uncommitted publish to a FIFO key hides none of the key's committed messages. If the key is drained meanwhile,
+// the new message is still delivered after its commit.
 func TestG4OpenPublishHidesNothing(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
@@ -169,8 +169,8 @@ func endTTL(t *testing.T, pool *pgxpool.Pool) {
 		reset session_replication_role`)
 }
 
-// G4: the time to live of a key's first message ends in flight. No message overtakes it:
-// the next claim settles it, without a sweeper, and then continues or closes the key.
+// G4: the TTL of a key's first message ends in flight. No message overtakes it: the next poll expires it, without a
+// sweeper, and then delivers the next message or opens the key's circuit.
 func TestG4ExpiredHead(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ name, policy, nack, delivered, dead string }{
@@ -243,7 +243,7 @@ func TestG1LogIsAppendOnly(t *testing.T) {
 		`set payload = 'other' where position = ` + ids[1],
 		`set ` + gone + event + `), actor = 'x' where position = ` + ids[1],
 		`set ` + gone + event + `, 'a', 1) where position = ` + ids[1],
-		`set ` + gone + event + `) where position = ` + ids[2], // the event does not name it
+		`set ` + gone + event + `) where position = ` + ids[2], // the erasure event does not list this message
 		`set ` + gone + ids[0] + `) where position = ` + ids[1],
 		`set payload = 'secret', headers = null where position = ` + ids[0],
 		`set headers = null where position = ` + ids[0],

@@ -22,7 +22,7 @@ type Transaction struct {
 	Publish []PublishRequest // Partial is ignored
 	Ack     []SettleRequest
 	Commit  []PointCommit
-	Cancel  []CancelRequest // before the publishes, which can so replace the messages
+	Cancel  []CancelRequest // runs before the publishes, so that they can replace the cancelled messages
 	// A transaction that acks or commits exactly one message makes it the cause of the messages without CausedBy.
 	// NoAutoCause switches that off.
 	NoAutoCause bool
@@ -32,7 +32,7 @@ type Transaction struct {
 type TransactionResult struct {
 	Duplicate bool            // all acks and commits were done before, so nothing was published
 	Publish   []PublishResult // in the order of the request; nil for a duplicate
-	Cancel    []int64         // the numbers of cancelled messages, likewise
+	Cancel    []int64         // messages cancelled by each request, in order; nil for a duplicate
 }
 
 // Transact runs a transaction. The Field of an error begins with its part, such as publish[0].
@@ -65,7 +65,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 			s.Finish(err == nil && !result.Duplicate, err)
 		}
 		for i, cancelled := range result.Cancel {
-			if cancelled > 0 { // claims may have skipped the runs that these messages shared with others
+			if cancelled > 0 { // wake polls, which may have skipped other messages in the rows that the cancel locked
 				b.env.Notifier.Committed(queues[i])
 			}
 		}
@@ -161,10 +161,10 @@ func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged 
 
 // inputs is the outcome of a transaction's acks and commits.
 type inputs struct {
-	fresh     bool  // at least one input was consumed by this transaction
-	repeated  error // identifies an input that had already been consumed
+	fresh     bool  // at least one ack or commit took effect in this transaction
+	repeated  error // identifies an ack or commit that had already been applied
 	committed []func()
-	cause     eventstore.MessageID // the automatic cause; 0: there is none
+	cause     eventstore.MessageID // the consumed message, as default CausedBy of the publishes; 0: none
 }
 
 // hasAutoCause reports whether the transaction publishes, and consumes exactly one message.

@@ -50,7 +50,7 @@ func TestStreamRetention(t *testing.T) {
 	b.publishTexts("x", "k", "55555")
 	b.publishTexts("both", "k", "6")
 	b.waitKept("messages", 2)
-	b.waitKept("bytes", 3) // 4444 and 55555 have 9 bytes
+	b.waitKept("bytes", 3) // keeps the last two payloads, "4444" and "55555", which total 9 bytes
 	b.waitKept("both", 2)
 	_, trimmed := b.kept("bytes")
 	require.EqualValues(t, 1+2+3, trimmed)
@@ -83,8 +83,8 @@ func TestStreamRetentionByAge(t *testing.T) {
 	require.NoError(t, b.DeleteChannel(ctx, "", "s", true))
 }
 
-// A page is bounded, even within a large batch of copies. Many brokers trim each message
-// once.
+// Each trim transaction removes a bounded number of messages, even within a large batch of copies. With many brokers,
+// each message is trimmed only once.
 func TestStreamRetentionInPages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// ArchivedRange is the data of a log.archived event: a file of an archive holds the events
-// from From to To. The range consists of whole seals.
+// ArchivedRange is the data of a log.archived event: a file of an archive holds the events from From to To. The range
+// never splits a seal (a range of events in the log's hash chain).
 type ArchivedRange struct {
 	From   Position `json:"from"`
 	To     Position `json:"to"`

@@ -138,8 +138,8 @@ func (h *hasher) add(row [][]byte, c contents) (size int64) {
 	return size
 }
 
-// addLeaf digests an event by its leaf hash, and by what a leaf leaves out because archives lack it:
-// the id of the channel, and which fixed columns are null rather than empty.
+// addLeaf digests an event by its Merkle leaf hash, and by what the leaf omits because archives lack it: the id of the
+// channel, and which fixed columns are null rather than empty.
 func (h *hasher) addLeaf(row [][]byte, leaf tlog.Hash) (size int64) {
 	for _, value := range row {
 		size += 4 + int64(len(value))

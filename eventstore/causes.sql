@@ -15,7 +15,7 @@ language plpgsql stable rows 100
 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 declare
     copies  bigint[]; -- the last batch of copies found, which probably contains the next id
-    channel integer;  -- the channel of that batch
+    channel integer;  -- the channel of the last batch of copies found
     drawn   boolean;  -- an event has this position
 begin
     for message_id, channel_id, drawn in
@@ -33,7 +33,7 @@ begin
             where message_id = any (c.message_ids)
             limit 1;
             if not found and (exact or message_id < leat_core.active_from()) then
-                begin -- the rollback releases the locks of closed partitions
+                begin -- a subtransaction, rolled back to release the locks that it takes on old partitions
                     select c.message_ids, c.channel_id into copies, channel
                     from leat_core.closed_events(array[leat_core.copied_at(message_id, events => case when exact then 100000 else 1000 end)]) c;
                     raise sqlstate 'LE000';

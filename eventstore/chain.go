@@ -14,7 +14,7 @@ import (
 // sealAlgorithm identifies the digest algorithm. Any change, such as a new column of the log, needs a new name. Old
 // seals are still verified with their own algorithm.
 const (
-	sealAlgorithm     = "leat-rfc6962-1" // blocks digest the leaves of the Merkle tree
+	sealAlgorithm     = "leat-rfc6962-1" // block digests are computed from the leaves of the Merkle tree
 	unsaltedAlgorithm = "leat-sha256-1"  // used by earlier releases
 )
 

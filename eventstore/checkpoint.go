@@ -12,8 +12,9 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// Selects the segment to sign: the last one, unless the log was restored after it, because the original may have a
-// different tree of that size. In a log without seals, only the events that retention has kept have segments.
+// Selects the Merkle tree segment to sign: the last one, unless the log was restored after it, because the original
+// database may have a different tree of that size. A log without seals has nothing to sign: its segments cover only the
+// events that retention has kept.
 const unsignedSQL = `-- eventstore.unsigned
 select s.last_position, s.size, s.root, coalesce(s.checkpoint, ''),
        case when o.restored = coalesce(h.restored, 0) then o.origin end, coalesce(o.previous, '')
@@ -31,8 +32,8 @@ where o.restored <> excluded.restored`
 const saveCheckpointSQL = `-- eventstore.saveCheckpoint
 update leat.tree_segments s set checkpoint = $2 where s.last_position = $1`
 
-// sign gives the last seal a checkpoint with the current keys. The seal is durable by now, so a
-// crash cannot take back what was signed.
+// sign signs a checkpoint (Merkle tree size and root) for the last seal with the current keys. The seal is durable by
+// now, so a crash cannot take back what was signed.
 func (s *Store) sign(ctx context.Context) error {
 	if s.KeyFile == "" {
 		return nil
@@ -54,7 +55,7 @@ func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error
 		root   []byte
 		stored string
 		origin *string
-		last   = s.signed.Load() // loaded before the query, so that it cannot be newer than the result
+		last   = s.signed.Load() // the last signed checkpoint; loaded first, so it cannot be newer than the query's result
 	)
 	switch err := tx.QueryRow(ctx, unsignedSQL).Scan(&to, &c.Size, &root, &stored, &origin, &c.Previous); {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -88,14 +89,14 @@ func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error
 	return err
 }
 
-// SignedCheckpoint is the last checkpoint of the log.
+// SignedCheckpoint is the log's latest signed Merkle tree head.
 type SignedCheckpoint struct {
 	Text        string   // in the format of C2SP; "" until there is an event to seal
 	To          Position // the last position that it covers
 	Digest      string   // of the seal that has its root; "" if there is none
 	Consistency [][]byte // RFC 6962 consistency proof from the size that was asked for
-	SinceTo     Position // the last position that the tree of that size covers
-	Keys        []string // the public keys of this broker; with a checkpoint, each of them again under the name of its origin
+	SinceTo     Position // the last position covered by the older tree of the consistency proof
+	Keys        []string // this broker's public keys; with a checkpoint, repeated under its origin (the log's name)
 
 	parsed evidence.Checkpoint
 }

@@ -7,10 +7,10 @@
 --
 -- The parameter active is leat_core.active_from() as the caller's plan has it.
 
--- Closes the partitions that are due, and returns their number. What it stores follows from the
--- partitions alone, so it also catches up with those that were dropped, compacted or attached again.
--- Like leat_core.make_partitions, it waits for no transaction, and none waits for it. With a budget,
--- it begins no further partition after that time, and leaves the newer ones to the next call.
+-- Marks as closed the old log partitions that can get no more events, and returns their number. What it stores follows
+-- from the partitions alone, so it also catches up with those that were dropped, compacted or attached again. Like
+-- leat_core.make_partitions, it waits for no transaction, and none waits for it. With a budget, it begins no further
+-- partition after that time, and leaves the newer ones to the next call.
 create function leat_core.close_partitions(budget interval default null) returns integer
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -21,8 +21,8 @@ declare
     done integer := 0;
     ends timestamptz := clock_timestamp() + budget;
 begin
-    if current_setting('transaction_isolation') <> 'read committed' -- an old snapshot may lack settled events
-        or exists (select from leat.archive_restore) -- the partitions are still being loaded
+    if current_setting('transaction_isolation') <> 'read committed' -- an old snapshot may miss committed events of the partition
+        or exists (select from leat.archive_restore) -- a restore is still loading the partitions
         or not pg_try_advisory_xact_lock(leat_core.lock_class('partitions'), 1)
     then
         return 0;
@@ -80,7 +80,7 @@ begin
         (select e.kind from part e where leat_core.is_rare(e.kind, e.data) order by 1 limit 1)
         union all
         select n.kind from kinds k, lateral (select e.kind from part e where leat_core.is_rare(e.kind, e.data) and e.kind > k.kind order by 1 limit 1) n
-    ), delayed as not materialized ( -- only the index events_late is sorted by these columns
+    ), delayed as not materialized ( -- ordering by its columns makes the planner use the index events_late
         select e.channel_id, s.spread
         from part e, lateral (select leat_core.spread(e.position, e.message_ids, e.message_ranges)) s (spread)
         where e.message_ids is not null and s.spread is not null
@@ -115,20 +115,23 @@ end
 $$;
 
 -- Returns the events in [low, high), for a statement that should use an index other than the primary key. It needs a
--- custom plan. The planner inlines this function; see leat_core.is_active for the "or".
+-- custom plan. The planner inlines this function. The always false "or" branch discourages a primary key scan, but
+-- still allows partition pruning.
 create function leat_core.events_in(low bigint, high bigint) returns setof leat.events
 language sql stable as $$
     select * from leat.events e where (e.position >= low and e.position < high) or e.position < 0
 $$;
 
--- Returns the range of positions that a plan treats as closed, but that the snapshot does not list as closed. This is
--- rare: the snapshot is older than the plan, or closed partitions have been dropped.
+-- Returns the range of positions that a query plan expects in closed (finished) partitions, but that
+-- leat.closed_partitions does not list. This is rare: the snapshot is older than the plan, or closed partitions have
+-- been dropped.
 create function leat_core.unlisted_range(active bigint) returns table (low bigint, high bigint)
 language sql stable as $$
     select c.high, active from (select coalesce(max(c.high), 1) as high from leat.closed_partitions c) c where c.high < active
 $$;
 
--- Returns the ranges of positions below active that have events and end after a position.
+-- Returns the position ranges of the non-empty closed (finished) log partitions that end after a position. active is
+-- where the other partitions begin.
 create function leat_core.closed_ranges(after bigint, active bigint) returns table (low bigint, high bigint, began timestamptz)
 language sql stable as $$
     select c.low, c.high, c.began from leat.closed_partitions c where c.high > after and c.high <= active and c.began is not null
@@ -290,7 +293,7 @@ language plpgsql stable rows 1 set search_path = '' set enable_seqscan = off set
 declare
     span record;
 begin
-    for span in -- the first span has the event, unless retention has just compacted its partition
+    for span in -- the first position range has the event, unless retention has just compacted its partition
         select u.low, u.high from leat_core.unlisted_range(active) u
         union all
         (select s.low, s.high from leat.stream_spans s

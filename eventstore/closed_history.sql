@@ -28,7 +28,7 @@ language plpgsql stable rows 10 set search_path = '' set enable_seqscan = off se
 declare
     part  record;
     event leat.events;
-    ended bigint; -- where the message has left its queue
+    ended bigint; -- log position at which the message left its queue
 begin
     for part in
         select c.low, c.high from leat.closed_partitions c where c.high > message and c.high <= active and channel = any (c.late)

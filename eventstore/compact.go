@@ -29,7 +29,7 @@ type compaction struct {
 
 	segments []expiredSegment // Merkle segments that change
 	records  []Position       // log.resealed events that will be dropped, although kept events need them
-	carried  []tree.Stored    // the contents of those events, to append again
+	carried  []tree.Stored    // contents of the dropped log.resealed events, to be appended again
 }
 
 // replacement is a row of leat_core.plan_compaction.
@@ -39,7 +39,7 @@ type replacement struct {
 	Forgotten *string
 }
 
-// keeps reports whether an event of a range remains.
+// keeps reports whether the compaction keeps any event between from and to.
 func (r *replacement) keeps(from, to Position) bool {
 	i, _ := slices.BinarySearch(r.Positions, int64(from))
 	return i < len(r.Positions) && r.Positions[i] <= int64(to)
@@ -55,7 +55,8 @@ func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
 	return nil
 }
 
-// Blocks erasures, whose edits the copied events would miss, and the first seal of a log ($1).
+// Takes the locks of a compaction. They block erasures, whose edits the copied events would miss. If the log has no
+// hash chain yet ($1), they also block its first seal.
 const lockCompactionSQL = `-- eventstore.lockCompaction
 select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('drop'), 1)
    and pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
@@ -260,7 +261,7 @@ select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('snapshots'), 1)`
 
 // swap replaces the expired partitions with the compacted ones. It is the only step that locks the log.
 func (c *compaction) swap(ctx context.Context) error {
-	var base string // read after planning, so that it covers all trimmed messages that are dropped
+	var base string // state at the log's new start; read after planning, to cover all dropped trimmed messages
 	if err := c.tx.QueryRow(ctx, logBaseSQL, c.next.To).Scan(&base); err != nil {
 		return err
 	}

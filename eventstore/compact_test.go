@@ -98,7 +98,7 @@ func TestCompactionMergesSmallPartitions(t *testing.T) {
 	require.EqualValues(t, 345, c.number(payloads, 9))
 }
 
-// Until a merged partition is closed, the lists of closed partitions describe those that it has replaced.
+// A merged partition must be readable while leat.closed_partitions still describes the partitions that it has replaced.
 func TestMergedPartitionIsReadBeforeItIsClosed(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
@@ -116,7 +116,8 @@ func TestMergedPartitionIsReadBeforeItIsClosed(t *testing.T) {
 		where e.position <@ any (leat_core.stream_parts(c.id, 1))`))
 }
 
-// A batch of copies remains for one message. The others must not come back, although their acks are gone.
+// Compaction keeps an event with a batch of copies because one of them is still queued. The others must not reappear,
+// although their ack events are dropped.
 func TestCompactionForgetsFinishedCopies(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
@@ -143,7 +144,8 @@ func TestCompactionForgetsFinishedCopies(t *testing.T) {
 	require.EqualValues(t, 4, c.number(`select count(*) from leat.queue_messages`))
 }
 
-// Changes are found in kept events, and a compaction does not give changed events new digests.
+// Verification detects tampering with the events that retention kept, and a compaction does not hide it by giving them
+// new digests.
 func TestCompactionAndTampering(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
@@ -166,14 +168,15 @@ func TestCompactionAndTampering(t *testing.T) {
 	require.Equal(t, []eventstore.FaultKind{eventstore.FaultRemoved}, kinds)
 }
 
-// A partition with little waste is not copied again, and its finished and erased messages do no harm.
+// A compacted partition with few unneeded events is not copied again, and the acked and erased messages left in it do
+// no harm.
 func TestCompactionLeavesLittleWaste(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat.publish('q', noise) -- too much to be merged with the next partition
 		from (select string_agg(sha256(n::text::bytea), '') from generate_series(1, 11000) n) s (noise), generate_series(1, 50)`)
 	c.exec(endPartitionSQL)
-	require.NotZero(t, c.drop()) // the first seal comes later
+	require.NotZero(t, c.drop()) // compact while the log has no hash chain yet
 	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 1)))`)
 	require.NoError(t, c.redacting(eventstore.Position(c.number(`select max(message_id) from leat.queue_messages`)),
 		`select leat_core.purge_erased(array[max(message_id)], 'test'), leat_core.erase_contents(array[max(message_id)], 'test', null) from leat.queue_messages`))
@@ -188,7 +191,7 @@ func TestCompactionUnderOldSnapshot(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat.publish('q', convert_to(repeat(md5(i::text), 30000), 'UTF8')) from generate_series(1, 7) i;
-		select leat.publish_batch('q', array_fill('x'::bytea, '{40}')); select leat.poll('q', 47)`) // a batch that gets packed
+		select leat.publish_batch('q', array_fill('x'::bytea, '{40}')); select leat.poll('q', 47)`) // a batch from which compaction removes padding (leat_core.pack_partition)
 	const sizeSQL = `select coalesce(sum(length(payload || 'x')), 0) from leat.events`
 	want := c.number(sizeSQL)
 	require.NoError(t, pgx.BeginTxFunc(t.Context(), c.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {

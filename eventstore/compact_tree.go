@@ -9,7 +9,7 @@ import (
 	"leat/eventstore/internal/tree"
 )
 
-// expiredSegment is a segment that still has events before the new beginning of the log.
+// expiredSegment is a Merkle tree segment that still has events before the new beginning of the log.
 type expiredSegment struct {
 	From, To Position
 	Resealed []Position
@@ -21,7 +21,7 @@ from leat.tree_segments s
 where s.last_position <= $1 and s.members <> ''
 order by s.last_position`
 
-// planTree finds the segments that lose events or records of erasures.
+// planTree finds the Merkle tree segments that lose events or erasure records in this compaction.
 func (c *compaction) planTree(ctx context.Context) error {
 	rows, err := c.tx.Query(ctx, expiredSegmentsSQL, c.next.To)
 	if err != nil {
@@ -99,7 +99,8 @@ func (c *compaction) carry(ctx context.Context, tx pgx.Tx) error {
 	return nil
 }
 
-// plant adds the newly kept events of a log without seals to the tree, so that their digests are salted, too.
+// plant adds the newly kept events to the Merkle tree if the log has no hash chain, so that their digests are salted
+// too.
 func (c *compaction) plant(ctx context.Context) error {
 	for _, part := range c.parts {
 		if c.state.chained || part.High <= c.state.Begin || len(part.Positions) == 0 {

@@ -29,7 +29,7 @@ func TestProofsSurviveRetention(t *testing.T) {
 			}
 			c.exec(`select leat_core.append('access.denied', null, 'test')`)
 			older := c.checkpoint()
-			erasure := c.erase(waiting[1], "") // it is not purged, so retention keeps it
+			erasure := c.erase(waiting[1], "") // the erased message is not purged from its queue, so retention keeps it
 			for _, erased := range [][]string{{"payload", "headers"}, {"payload", "routingKey", "headers"}} {
 				c.compact()
 				c.compact()

@@ -13,10 +13,10 @@ type DurableStream struct {
 type Fork struct {
 	Source    string `json:"source"`              // name of the source stream
 	Offset    Offset `json:"offset"`              // the fork has the source's messages before this offset
-	SubOffset int64  `json:"subOffset,omitempty"` // plus this many further messages, or bytes of the next message
+	SubOffset int64  `json:"subOffset,omitempty"` // extra messages after Offset that the fork inherits, or bytes of the next message
 	// Ancestors are the source, its source, and so on.
 	Ancestors []string `json:"ancestors"`
-	// Epochs has the offset where each epoch begins. Offsets of the source are valid in the fork, as those from before a
-	// restore are valid after it.
+	// Epochs has the first offset of each epoch (generation of the stream's history). It keeps the source's offsets
+	// valid in the fork, just as offsets from before a database restore stay valid after it.
 	Epochs map[Position]Offset `json:"epochs"`
 }

@@ -41,7 +41,8 @@ type erasure struct {
 	contents contents
 }
 
-// Erasures of messages that existed only in archives have no digests.
+// erasuresSQL reads the recorded payload and header digests of erased messages. It skips messages that existed only in
+// archives, because their erasure recorded no digests.
 const erasuresSQL = `-- eventstore.erasures
 select i.id,
        e.position,

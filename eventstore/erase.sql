@@ -1,10 +1,11 @@
--- Erases the payloads and headers of published messages from the log, and returns the number of
--- these messages. For each channel, message.erased events name up to 1,000 of them each, with their
--- sizes. Messages that are erased already stay as they are. The last event also records the edits (see
--- package erasure), which are then applied. The caller holds the lock erase, and has begun a Redaction.
--- Only the owner may change events, so the function has the owner's rights.
+-- Erases the payloads and headers of published messages from the log, and returns the number of these messages. For
+-- each channel, message.erased events list up to 1,000 of them each, with their sizes. Messages that are erased already
+-- stay as they are. The last event also records the edits of other fields (see package erasure), which are then
+-- applied. The caller holds the advisory lock "erase", and has called BeginRedaction. Only the owner may change events,
+-- so the function has the owner's rights.
 --
--- The seals of earlier releases have plain digests of payloads and headers. The event has to keep those.
+-- Hash chain seals from earlier releases cover unsalted digests of payloads and headers. The event records those
+-- digests, so that the seals still verify.
 create function leat_core.erase_contents(ids bigint[], actor text, reason text, edits jsonb default null) returns bigint
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 #variable_conflict use_column
@@ -50,8 +51,8 @@ begin
 end
 $$;
 
--- Applies the edits that a message.erased event has recorded, as erasure.Edit.Apply does in an archive. So
--- whatever a broker changes in the log is on record there. The key index loses the hashes of what they remove.
+-- Applies to the log the edits that a message.erased event lists, as erasure.Edit.Apply does in an archive. A broker
+-- can thus make only changes that the log records. It also deletes the hashes of the removed values from the key index.
 create function leat_core.apply_edits(erasure bigint) returns void
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -108,8 +109,8 @@ language sql stable as $$
     from leat_core.rare_log('{message.erased}', after) x, jsonb_path_query(x.data, '$.edits[*].events[*]') p
 $$;
 
--- Returns the tables whose planner statistics hold samples of what an erasure removes, with these columns. low and high
--- are the bounds of a partition of the log. Only the owner sees all samples.
+-- Returns the tables and columns whose planner statistics may hold samples of erased data. For a partition of the log,
+-- low and high are its bounds. It runs as the owner, because other roles cannot see all statistics.
 create function leat_core.sampled_tables(only_name name default null) returns table (name name, columns text, low bigint, high bigint)
 language sql stable security definer set search_path = '' as $$
     select s.tablename, string_agg(distinct quote_ident(s.attname), ', '), p.low, p.high

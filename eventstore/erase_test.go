@@ -11,8 +11,8 @@ import (
 	"leat/eventstore"
 )
 
-// The seals of earlier releases still prove a log without the payloads that were erased. It finds every change
-// that is no erasure.
+// Hash chain seals from earlier releases still verify after payloads are erased, and verification still detects every
+// other change.
 func TestChainAfterErasure(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
@@ -23,7 +23,7 @@ func TestChainAfterErasure(t *testing.T) {
 		c.exec(`select leat_core.erase_contents($1::text::bigint[], 'officer', 'asked')`, ids)
 	}
 	erase("{5,7,2000}")
-	erase("{5,8}") // 5 is erased already
+	erase("{5,8}") // message 5 is already erased
 	require.Empty(t, c.verify(nil).Faults, "the events are not sealed yet")
 	c.append(10)
 	erase("{3010}") // erase a message that is not sealed yet
@@ -71,8 +71,8 @@ func TestChainAfterErasure(t *testing.T) {
 	}
 }
 
-// A long erasure takes one transaction after the other, almost without a pause. The sealer waits for
-// its turn, so that the log does not stay without seals.
+// A long erasure runs transactions almost back to back. Sealing (extending the hash chain) must wait for its turn
+// between them, or it would starve.
 func TestSealWaitsForErasure(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)

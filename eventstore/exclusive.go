@@ -40,10 +40,10 @@ type usage struct {
 	Table       string // one of the tables that the transaction uses
 	PID         int
 	Database    string
-	Visible     bool // pg_stat_activity may be read
+	Visible     bool // the current role may read pg_stat_activity
 }
 
-// This also runs before a migration, when leat_core.activity may not exist.
+// oldestUserSQL avoids leat_core.activity, because it also runs before a migration, when that may not exist yet.
 const oldestUserSQL = `-- eventstore.oldestUser
 select u.n - 1, coalesce(a.usename, ''), coalesce(a.application_name, ''), coalesce(a.state, ''), a.xact_start
 from unnest($1::integer[]) with ordinality u (pid, n)

@@ -21,7 +21,7 @@ func (s *Store) RedigestLastSeal(ctx context.Context) (*Seal, error) {
 	})
 }
 
-// PruneLastSegment reduces the last segment to some events, as retention does.
+// PruneLastSegment reduces the last Merkle tree segment to the given events, as retention does.
 func (s *Store) PruneLastSegment(ctx context.Context, keep ...Position) error {
 	return s.inLog(ctx, func(tx pgx.Tx) error {
 		list, err := querySegments(ctx, tx, lastSegmentSQL)

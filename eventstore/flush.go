@@ -8,8 +8,8 @@ import (
 const durablePositionSQL = `-- eventstore.durablePosition
 select leat_core.durable_position($1, $2)`
 
-// DurablePosition returns the settled position once the log is on disk up to it. A crash of PostgreSQL neither
-// loses an event up to this position, nor issues one of these positions again.
+// DurablePosition returns the settled position (up to which no append is still open) once the log is on disk up to it.
+// A crash of PostgreSQL neither loses an event up to this position, nor issues one of these positions again.
 func (s *Store) DurablePosition(ctx context.Context) (Position, error) {
 	return s.flush(ctx, &s.durable, false)
 }

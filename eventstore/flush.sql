@@ -1,6 +1,6 @@
--- Returns the settled position, and makes the caller's commit flush the write-ahead log past it. That
--- includes the events of SQL callers' asynchronous commits, and the state of the sequence. The
--- result is valid only after the commit. known is an earlier result, which needs no second flush. With
+-- Returns the settled position (up to which no append is still open), and makes the caller's commit flush the
+-- write-ahead log past it. That includes the events of SQL callers' asynchronous commits, and the state of the
+-- sequence. The result is valid only after the commit. known is an earlier result, which needs no second flush. With
 -- replicated, the commit also waits for synchronous standbys.
 create function leat_core.durable_position(known bigint, replicated boolean) returns bigint
 language plpgsql security definer set search_path = '' as $$

@@ -25,7 +25,7 @@ func TestReadersFlushTheLog(t *testing.T) {
 		"page":             func() (eventstore.Position, error) { return page(queries.EventsFilter{}) },
 		"follower":         func() (eventstore.Position, error) { return page(queries.EventsFilter{Follow: true}) },
 	} {
-		for range 5 { // the WAL writer may flush by chance
+		for range 5 { // repeat, because a background WAL flush could make one attempt pass by chance
 			var appended eventstore.Position
 			var lsn string
 			require.NoError(t, pool.QueryRow(t.Context(), `select set_config('synchronous_commit', 'off', true),

@@ -24,7 +24,8 @@ func (b *blockHasher) addFormat1(row [][]byte) {
 	if rest, renamed := bytes.CutPrefix(row[kindColumn], []byte("republish.")); renamed {
 		old[kindColumn] = append([]byte("replay."), rest...)
 	} else if bytes.HasPrefix(textOf(row[dataColumn]), []byte(`{"to":`)) {
-		// Swapped, so that changing one kind into the other still breaks the seal.
+		// Format 1 hashed a redrive as message.recovered. Swap the two kinds rather than merge them, so that tampering
+		// that turns one into the other still changes the digest.
 		switch Kind(row[kindColumn]) {
 		case MessageRedriven:
 			old[kindColumn] = []byte(MessageRecovered)
@@ -54,8 +55,8 @@ $q$, leat_core.parts($1, null, '{log.resealed}'), $2::bigint, 1) e (data jsonb)
 cross join lateral jsonb_array_elements(e.data -> 'blocks') b (block)
 where (b.block ->> 'to')::bigint = $3`
 
-// markFormat1 marks the blocks that are verified in the old form. An old block with an erased
-// message gets the digest of its log.resealed event instead.
+// markFormat1 marks the hash chain blocks that must be verified with the hashing of format 1. If such a block contains
+// an erased message, it uses the newer digest from its log.resealed event instead.
 func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased erasures) error {
 	var end Position
 	if err := tx.QueryRow(ctx, format1EndSQL).Scan(&end); err != nil {

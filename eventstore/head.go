@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	// headPause is the shortest time between two reads of the settled position.
+	// headPause is the shortest time between two queries for the position up to which the log is safe to read.
 	headPause = 20 * time.Millisecond
 )
 
-// Head tells readers of the log when the settled position has grown. It reads the position
-// once for all of them, and only while a reader waits.
+// Head tells readers of the log when the settled position (up to which no append is still open) has advanced. It
+// queries the position once for all of them, and only while a reader waits.
 type Head struct {
 	store    *Store
 	notifier *Notifier
@@ -23,7 +23,7 @@ type Head struct {
 	mu      sync.Mutex
 	settled Position
 	waiting int
-	moved   chan struct{} // closed when settled changes
+	moved   chan struct{} // closed when the readable end of the log moves
 }
 
 // NewHead makes the head of the store's log. The notifier tells it of commits. Wait works
@@ -45,8 +45,8 @@ func (h *Head) poke() {
 	}
 }
 
-// Wait blocks until the log is settled and durable beyond after, and returns the settled position. If the context ends
-// first, it returns the context's error.
+// Wait blocks until the log is durable and settled (no append is still open) beyond after, and returns the position up
+// to which it is. If the context ends first, it returns the context's error.
 func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
 	h.join(1)
 	defer h.join(-1)
@@ -75,8 +75,8 @@ func (h *Head) join(n int) {
 	}
 }
 
-// Run reads the settled position until the context ends, and then returns nil. While the
-// database is unavailable, it tries again.
+// Run keeps track of the readable end of the log until the context ends, and then returns nil. It retries while the
+// database is unavailable.
 func (h *Head) Run(ctx context.Context) error {
 	task := supervise.Task{Name: "log head", Logger: h.store.logger()}
 	for {

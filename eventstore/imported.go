@@ -13,9 +13,9 @@ import (
 // ImportedLog describes events that package archive has loaded into an empty log.
 type ImportedLog struct {
 	Begin, End ChainPoint // the ends of the hash chain, from the archive's manifest
-	Format1End Position   // seals up to here have the form of format 1; 0: none
-	SealEnds   []Position // end positions of the seals before End whose events are not in the archive, if known
-	Seals      []Seal     // those seals and the seal at End, if the archive has them
+	Format1End Position   // hash chain seals up to this position use the hashing of format 1; 0: none
+	SealEnds   []Position // where the seals before End that lack an archived log.sealed event end, if known
+	Seals      []Seal     // the hash chain seals for SealEnds and End, if the archive has them
 	// Guessed lists the channels whose ids the archive does not state, by position.
 	Guessed []GuessedChannel
 	// Progress gets the position up to which the log is verified.
@@ -72,8 +72,8 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 const insertSealSQL = `-- eventstore.insertSeal
 insert into leat.events (position, kind, actor, message_ids, data) values ($1, 'log.sealed', 'leat', '{}', $2)`
 
-// sealTail computes the last seals again. An archive lacks them, because the event of a seal
-// follows what it covers. The last one gets its old position, so that the archive can be continued.
+// sealTail recomputes the last seals of the hash chain. An archive lacks them, because a log.sealed event comes after
+// the events that it covers. The last seal gets its original position, so that the archive can be continued.
 func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error {
 	erased, err := readErasures(ctx, tx, tail.From-1, tail.To)
 	if err != nil {

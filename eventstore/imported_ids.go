@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Archives of formats 1 and 2 name channels, but seals and policies refer to their ids. The ids are
-// consecutive, except where a rollback or a crash skipped some. Such gaps are found by trying
-// them until the events have the sealed digest. So are the ends of the last seals, which
-// these archives do not state either.
+// Archives of formats 1 and 2 store channel names, but hash chain seals and policies refer to channel IDs. IDs are
+// consecutive, except where a rollback or a crash skipped some. This file finds such gaps by brute force: it tries
+// candidate IDs until the events hash to the sealed digest. It finds the end positions of the last seals, which these
+// archives also lack, in the same way.
 
 // GuessedChannel is a channel that was imported with the next free id.
 type GuessedChannel struct {
@@ -21,23 +21,24 @@ type GuessedChannel struct {
 	First Position // position of the channel's first event
 }
 
-// widestGaps[n] is the widest gap that is tried if a seal is assumed to have n gaps. A crash skips
-// up to 32 ids.
+// widestGaps[n] is the most skipped channel IDs to try per gap, when the search assumes n gaps among the events of one
+// hash chain seal. A crash skips up to 32 IDs.
 var widestGaps = []ChannelID{0, 256, 40, 8}
 
 // searchBudget limits the bytes hashed while searching for a match with one seal.
 const searchBudget = 2 << 30
 
-// sealSearch finds the ids of the guessed channels, seal by seal.
+// sealSearch recovers the original IDs of imported channels, by trying candidates until the events match each hash
+// chain seal.
 type sealSearch struct {
 	guessed []GuessedChannel
-	ids     map[ChannelID]ChannelID // the id to try for each guess
+	ids     map[ChannelID]ChannelID // maps each channel's provisional ID to the candidate ID being tried
 
 	seal    Seal
 	format1 bool
 	rows    [][][]byte // the events that the seal covers
 	erased  erasures
-	ends    []Position // where to divide its range into several seals
+	ends    []Position // candidate positions at which to split the events into several hash chain seals
 	budget  int64
 }
 
@@ -47,7 +48,8 @@ set channel_id = m.id
 from unnest($1::integer[], $2::integer[]) m (guess, id)
 where e.channel_id = m.guess`
 
-// correctIDs stops at the first seal that it cannot match. The verification then reports that seal.
+// correctIDs replaces guessed channel IDs with those that make the hash chain's seals match. It stops at the first seal
+// that it cannot match, which verification then reports.
 func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) error {
 	s := sealSearch{guessed: l.Guessed, ids: map[ChannelID]ChannelID{}}
 	for _, g := range l.Guessed {
@@ -61,7 +63,7 @@ func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) erro
 		if s.seal = seal; seal.Position == 0 {
 			s.seal = tail
 		}
-		if s.seal.Algorithm == sealAlgorithm { // such a seal's Merkle segment records the channel IDs
+		if s.seal.Algorithm == sealAlgorithm { // no search needed: with the current algorithm, the Merkle tree data has the IDs
 			break
 		}
 		s.format1, s.budget = s.seal.Position <= l.Format1End, searchBudget
@@ -149,7 +151,8 @@ func (s *sealSearch) matches() bool {
 	for _, last = range seals {
 		s.budget -= last.Bytes + overhead
 	}
-	// An erasure changes the size that the digest covers, but not the blocks.
+	// Equal blocks also count as a match: the seal's digest includes the events' byte size, which an erasure changes,
+	// whereas the block digests stay the same.
 	return err == nil && (last.Digest == s.seal.Digest || slices.Equal(last.Blocks, s.seal.Blocks))
 }
 

@@ -7,14 +7,15 @@
 --
 -- A span is complete: it has every term of every event in its range. So a release that adds a term has to discard the spans.
 
--- An entry has 28 bits of the term, the low 28 bits of the position, and 8 bits of the channel. So the entries of a term are
--- in the order of the log, and the events of a span must lie in one aligned region of 2^28 positions.
+-- Packs an index entry: 28 bits of the term (search key hash), the low 28 bits of the position, and 8 bits of the
+-- channel. So a term's entries sort in log order, and the events of a span (indexed log range) must lie in one aligned
+-- region of 2^28 positions.
 create function leat_core.key_entry(term integer, place bigint, channel integer) returns bigint
 language sql immutable as $$
     select (term::bigint << 36) | ((place & 268435455) << 8) | (coalesce(channel, 0) & 255)
 $$;
 
--- Returns the position of an entry, in a span that ends below high.
+-- Returns the full log position of an index entry. high is the exclusive end of the indexed range that holds the entry.
 create function leat_core.entry_position(entry bigint, high bigint) returns bigint
 language sql immutable as $$
     select ((high - 1) & -268435456) | ((entry >> 8) & 268435455)
@@ -30,7 +31,8 @@ language sql immutable as $$
     select ~ hashtext(dedup_id)
 $$;
 
--- Neighbouring messages share a term, because they are usually copied together.
+-- Returns the index term (search key) for a message ID. Neighbouring IDs share a term, because they are usually copied
+-- together.
 create function leat_core.message_term(id bigint) returns integer
 language sql immutable as $$
     select hashint8(id / 64)
@@ -83,7 +85,8 @@ language sql stable as $$
     select unnest(leat_core.entries_in(lower(p), upper(p))) from unnest(leat_core.parts(low - 1, high - 1)) p
 $$;
 
--- Replaces the spans that begin within a range by one with these entries. A page stays below the size that PostgreSQL compresses.
+-- Replaces the spans (indexed log ranges) that begin in [low, high) with a single span that holds these entries. Each
+-- row of entries stays below the size at which PostgreSQL would compress it.
 create function leat_core.write_key_span(low bigint, high bigint, pruned_at bigint, entries bigint[]) returns void
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set work_mem = '32MB' as $$
 #variable_conflict use_variable
@@ -100,19 +103,19 @@ $$;
 -- Does one step of index maintenance, and returns whether there may be more to do. It never waits for another writer.
 -- If there are fewer than least_growth new positions, it leaves them for readers to scan.
 --
--- The lock erase blocks erasures, which would miss the hash of a key that this transaction has read but not yet
--- committed.
+-- It holds the advisory lock "erase", because a concurrent erasure could not see, and so would not remove, the key
+-- hashes that this transaction has yet to commit.
 create function leat_core.index_keys(least_growth integer default 1024) returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 #variable_conflict use_variable
 declare
-    dropped bigint := coalesce((select b.event from leat.log_begin b), 0); -- must be read before the events
+    dropped bigint := coalesce((select b.event from leat.log_begin b), 0); -- read before the events, so that a concurrent retention drop is not missed
     low     bigint;
     high    bigint;
     first   bigint;
 begin
-    if current_setting('transaction_isolation') <> 'read committed' -- an old snapshot may lack settled events
-        or exists (select from leat.archive_restore) -- the partitions are still being loaded
+    if current_setting('transaction_isolation') <> 'read committed' -- an old snapshot could miss committed events, leaving them out of the index
+        or exists (select from leat.archive_restore) -- a restore from an archive is still loading the log
         or not pg_try_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)
         or not pg_try_advisory_xact_lock(leat_core.lock_class('index'), 1)
     then
@@ -128,7 +131,7 @@ begin
     select e.position into first from leat_core.next_event(low) e where e.position < high;
     if first is null then
         return false;
-    elsif first - low > 1000 then -- no span covers a partition that was detached by hand, because it may come back
+    elsif first - low > 1000 then -- large gap: leave a manually detached partition unindexed, as it may be reattached
         low := coalesce((select max(g.high) + 1 from leat.log_gaps g where g.high >= low and g.low < first), low);
     end if;
     execute 'select max(e.position) + 1 from leat.events e where e.position >= $1 and e.position < $2'
@@ -138,13 +141,14 @@ begin
 end
 $$;
 
--- Adds a span at the end of the index, and merges the last ones into it if that makes each of them at least 8 times as large, or
--- if all of them are tiny. So an entry is written only a few times. Spans of 500,000 entries stay as they are.
+-- Appends a span (indexed log range) to the index. It merges the preceding spans into it if the result is at least 8
+-- times as large as each of them, or if all are tiny. So an entry is rewritten only a few times. Spans of 500,000
+-- entries are not merged further.
 create function leat_core.add_key_span(low bigint, high bigint, pruned_at bigint, entries bigint[]) returns void
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     span    leat.key_spans;
-    begins  bigint := low; -- start of the spans considered so far
+    begins  bigint := low; -- first position of the index ranges considered for merging so far
     total   bigint := coalesce(cardinality(entries), 0);
     largest bigint := 0;
     merged  bigint := low;
@@ -163,8 +167,8 @@ begin
 end
 $$;
 
--- Removes the events that retention has dropped from one span, and returns whether a span was due for that. The events that
--- retention has kept stay in the index.
+-- Removes the events that retention has dropped from one span (indexed log range), and returns whether any span needed
+-- that. The events that retention has kept stay in the index.
 create function leat_core.prune_key_span() returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -194,7 +198,8 @@ begin
 end
 $$;
 
--- Returns the entries of some events, which are in ascending order, in the form of pages: one for each span.
+-- Returns the index entries of the events at the given ascending positions, as one leat.key_pages row per span (indexed
+-- log range).
 create function leat_core.entries_at(positions bigint[]) returns leat.key_pages[]
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     select array(
@@ -227,9 +232,9 @@ begin
 end
 $$;
 
--- Compares each span with the log, by the count and checksum of the entries that a search can reach. Returns the spans
--- that differ, and orphaned pages. It skips spans that have not yet been pruned after retention, or that have lost a
--- partition.
+-- Compares each span (indexed log range) with the log, by the count and checksum of the entries that a search can
+-- reach. Returns the spans that differ, and orphaned index pages. It skips spans that have not yet been pruned after
+-- retention, or that have lost a partition.
 create function leat_core.verify_key_index() returns table (low bigint, log jsonb, view jsonb)
 language sql stable set search_path = '' as $$
     with stored as (
@@ -259,7 +264,8 @@ language sql stable set search_path = '' as $$
     order by r.low
 $$;
 
--- Discards the spans from a position on, or from the first that has lost a partition. leat_core.index_keys then makes them anew.
+-- Discards the spans (indexed log ranges) from the position wrong on, or from the first span that has lost a partition.
+-- leat_core.index_keys then rebuilds them.
 create function leat_core.discard_key_spans(wrong bigint) returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -267,7 +273,7 @@ begin
     if wrong is not null then
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1);
         perform pg_advisory_xact_lock(leat_core.lock_class('index'), 1);
-        wrong := coalesce((leat_core.key_span_at(wrong)).low, wrong); -- the span may have been merged into another meanwhile
+        wrong := coalesce((leat_core.key_span_at(wrong)).low, wrong); -- look up the index range's start again, since a merge may have moved it
         delete from leat.key_spans s where s.low >= wrong;
         delete from leat.key_pages p where p.span >= wrong;
     end if;

@@ -4,7 +4,8 @@
 -- apart from these. A piece without is not indexed, and the caller has to scan it. Either way the caller checks its own
 -- conditions, because different keys may have the same term.
 
--- Returns pieces that cover the positions in [low, high), in any order. This suits many terms with few events each.
+-- Looks up terms (search key hashes) in [low, high). Returns log ranges that cover it, in any order: indexed ones with
+-- their candidate positions, and others for the caller to scan. This suits many terms with few events each.
 create function leat_core.index_pieces(terms integer[], low bigint, high bigint) returns table (first bigint, last bigint, positions bigint[])
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     with spans as materialized (
@@ -20,13 +21,14 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
     from unnest(int8multirange(int8range(least(low, high), high)) - (select coalesce(range_agg(int8range(s.low, s.high)), '{}') from spans s)) r
 $$;
 
--- Returns the terms under which the index has the copies and failures of some messages.
+-- Returns the terms (search keys) under which the index lists the copy and failure events of the given messages.
 create function leat_core.message_terms(ids bigint[]) returns integer[]
 language sql immutable as $$
     select array(select distinct leat_core.message_term(i) from unnest(ids) i)
 $$;
 
--- Returns the terms of the messages with a dedup id up to a position, and of their copies, which do not repeat the id.
+-- Returns the index terms (search keys) that find the messages with a dedup id up to a position, and their copies.
+-- Copies need separate terms, because they do not store the dedup id.
 create function leat_core.dedup_terms(dedup_id text, upto bigint) returns integer[]
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 declare
@@ -44,9 +46,9 @@ begin
 end
 $$;
 
--- Searches by dedup id, routing key or channels, ignoring null or empty conditions. Returns the first piece of the
--- range from low to high, or the last if backwards. The parameter enough limits the piece's positions, which are in
--- search order and lie in a few partitions. Without any condition, the piece is the whole range.
+-- Searches by dedup id, routing key or channels, ignoring null or empty conditions. Returns the first subrange from low
+-- to high, or the last if backwards, with its candidate positions if it is indexed. The parameter enough limits these
+-- positions, which are in search order and lie in a few partitions. Without any condition, it returns the whole range.
 create function leat_core.search_index(
     routing_key text, dedup_id text, channels integer[], low bigint, high bigint, backwards boolean, enough integer,
     out first bigint, out last bigint, out positions bigint[]
@@ -56,7 +58,7 @@ declare
     whole int8range := int8range(low, high + 1);
     rest  int8range := whole; -- the range not yet searched
     span  leat.key_spans := leat_core.key_span_at(case when backwards then high else low end);
-    most  integer := enough; -- maximum entries to read per term in one step
+    most  integer := enough; -- maximum index entries to read per search key in one step
     terms integer[] := case
         when span.low is null then null
         when dedup_id <> '' then leat_core.dedup_terms(dedup_id, least(high, (select s.high - 1 from leat.key_spans s order by s.low desc limit 1)))
@@ -76,7 +78,8 @@ begin
         rest := rest - hits.searched;
         positions := positions || hits.positions;
         if rest && int8range(span.low, span.high) and cardinality(positions) < enough then
-            -- The key is frequent in other channels. If these channels have far fewer events, it is cheaper to read those.
+            -- Most of the key's index entries belong to channels that were not requested. If the requested channels
+            -- have far fewer events, it is cheaper to search by channel.
             if terms <> channels and cardinality(channels) <= 100 then
                 other := leat_core.search_span(span, channels, channels, rest, backwards, enough);
                 if cardinality(other.positions) * 240.0 / (upper(other.searched) - lower(other.searched))
@@ -99,9 +102,9 @@ begin
 end
 $$;
 
--- Searches a range within one span, from its start or, if backwards, its end. The parameter most limits the entries
--- read per term. Returns how far it got, and the events up to there that may match one of the terms and one of the
--- channels (null: any).
+-- Searches part of one span (indexed log range), from its start or, if backwards, its end. The parameter most limits
+-- the entries read per term (search key hash). Returns how far it got, and the events up to there that may match one of
+-- the terms and one of the channels (null: any).
 create function leat_core.search_span(
     span leat.key_spans, terms integer[], channels integer[], within int8range, backwards boolean, most integer,
     out searched int8range, out positions bigint[]
@@ -149,7 +152,7 @@ language sql immutable as $$
         select min(p.n) - 1 from unnest(positions) with ordinality p (position, n) group by p.position >> 23 order by 1 offset 8 limit 1), cardinality(positions))]
 $$;
 
--- Returns the span that covers a position; it is null if there is none.
+-- Returns the span (indexed log range) that covers a position, or null.
 create function leat_core.key_span_at(place bigint) returns leat.key_spans
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
@@ -160,7 +163,8 @@ begin
 end
 $$;
 
--- Returns the first entries that a span has for a term within a range, or the last ones if backwards. Without most, returns all.
+-- Returns the first index entries of a term (search key hash) within part of a span (indexed log range), or the last
+-- ones if backwards. If the limit most is null, returns all.
 create function leat_core.term_entries(span leat.key_spans, term integer, within int8range, backwards boolean, most integer) returns bigint[]
 language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- inherits its other settings from the caller
 declare
@@ -170,19 +174,19 @@ declare
     highest bigint := leat_core.key_entry(term, high, 255);
     page    leat.key_pages;
     id      bigint := span.low;
-    since   bigint; -- the unread pages have their last entry between since and upto
+    since   bigint; -- since and upto bound the last entries of the index pages still to be read
     upto    bigint;
     got     bigint[] := '{}';
 begin
     select p.* into page from leat.key_pages p where p.span = id and p.last >= least_ order by p.last limit 1;
     if not found or low > high then
         return got;
-    elsif page.last >= highest then -- as for most keys, this page is the only one
+    elsif page.last >= highest then -- the common case: all of the key's entries are on this one index page
         got := page.entries;
     else
         upto := coalesce((select min(p.last) from leat.key_pages p where p.span = id and p.last >= highest), highest);
         since := least_;
-        while since <= upto and (cardinality(got) < most + 240) is not false loop -- an erasure may have left pages with few entries
+        while since <= upto and (cardinality(got) < most + 240) is not false loop -- loop, since an erasure may leave index pages with fewer than their 240 entries
             select got || array_agg(e.entry), case when backwards then since else max(p.last) + 1 end, case when backwards then min(p.last) - 1 else upto end
             into got, since, upto
             from (

@@ -64,15 +64,16 @@ language sql immutable as $$
     end
 $$;
 
--- Returns the number of a routing key's append lock, in the class key. A queue has only 1,024
--- numbers. If two keys share a number, their publishers wait for each other, which costs only time.
--- Take these locks only through the functions below.
+-- Returns the number of the advisory lock, in lock class "key", that serializes appends to a routing key. A queue has
+-- only 1,024 numbers. If two keys share a number, their publishers wait for each other, which costs only time. Take
+-- these locks only through the functions in this file.
 create function leat_core.append_lock(channel integer, routing_key text) returns integer
 language sql immutable as $$
     select (mod(channel, 2097152) * 1024) + (hashtext(routing_key) & 1023)
 $$;
 
--- Returns the number of the lock, in the class keys, that covers an append lock: its channel modulo 1,024.
+-- Returns the number of the channel-wide advisory lock (class "keys") that covers a per-key append lock: the channel ID
+-- modulo 1,024.
 create function leat_core.covering_lock(append_lock integer) returns integer
 language sql immutable as $$
     select (append_lock >> 10) & 1023
@@ -108,7 +109,7 @@ begin
     select count(*) into held from pg_catalog.pg_locks l
     where l.pid = pg_backend_pid() and l.locktype = 'advisory' and l.classid = leat_core.lock_class('key');
     perform set_config('leat.append_locks', (case
-        when held > 768 then 1025 -- treat as full, since recounting every few locks would be slow
+        when held > 768 then 1025 -- near the limit of 1,024 locks, report it as exceeded to avoid frequent recounts
         when held + wanted <= 1024 then held + wanted
         else held end)::text, true);
     return held <= 768 and held + wanted <= 1024;
@@ -126,8 +127,8 @@ language sql as $$
         else false end
 $$;
 
--- Takes append locks by their numbers, which are distinct and sorted. Without wait, returns those that another
--- transaction holds, or null. room is as above.
+-- Takes per-key append locks by their numbers, which are distinct and sorted. If wait is false, returns those that
+-- another transaction holds, or null. room is the result of leat_core.room_for_locks.
 create function leat_core.take_append_locks(locks integer[], wait boolean, room boolean default null, out refused integer[])
 language plpgsql as $$
 declare

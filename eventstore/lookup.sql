@@ -7,9 +7,9 @@
 --
 -- Arguments must not contain subqueries or volatile calls, which would prevent the inlining.
 
--- Returns the position where the active partitions begin. The function is declared immutable, so that
--- the planner turns it into a constant. That is safe because results do not depend on its value,
--- provided that both branches are in one statement: all calls in a plan see the same snapshot.
+-- Returns the position where the active (recent, not yet closed) partitions begin. The function is declared immutable,
+-- so that the planner turns it into a constant. A stale value is harmless as long as one statement reads both the
+-- active and the closed partitions, because all calls in a plan see the same snapshot.
 create function leat_core.active_from() returns bigint
 language plpgsql immutable as $$
 begin
@@ -17,8 +17,8 @@ begin
 end
 $$;
 
--- Reports whether a position is in an active partition, which is true of all unsettled events. The "or" lets the
--- planner prune the other partitions, without tempting it to scan the primary key.
+-- Reports whether a position is in an active (recent, not yet closed) partition, as all events of open transactions
+-- are. The "or" lets the planner prune the other partitions, without tempting it to scan the primary key.
 create function leat_core.is_active(place bigint) returns boolean
 language sql immutable as $$
     select leat_core.active_from() = 1 or place >= leat_core.active_from() or place < 0
@@ -87,8 +87,8 @@ language sql stable as $$
     where e.kind = any (kinds) and e.channel_id = any (channels) and e.position - after > 0 and leat_core.is_rare(e.kind, e.data)
 $$;
 
--- Returns the position of the message.copied event that has made a copy, or null. It comes soon after the
--- copy's id: the search ends after so many positions, or after so many such events.
+-- Returns the position of the message.copied event that created a copy, or null. That event comes soon after the copy's
+-- id, so the parameters positions and events limit how many positions and message.copied events are searched.
 create function leat_core.copied_at(id bigint, positions bigint default 10000000, events bigint default 100000) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 begin
@@ -107,8 +107,8 @@ begin
 end
 $$;
 
--- Returns the last seal of the chain. Events about the log itself have no channel and an empty list
--- of messages. An index finds them by this.
+-- Returns the last log.sealed event of the hash chain. It uses the index for events about the log itself, which have no
+-- channel and an empty message list.
 create function leat_core.last_seal() returns setof leat.events
 language sql stable as $$
     (select * from leat_core.active_events() e
@@ -120,8 +120,8 @@ language sql stable as $$
     limit 1
 $$;
 
--- Returns the time of the first event from low to high that needs a seal, or null. Seals and notes of
--- archives need none of their own.
+-- Returns the time of the first event from low to high that calls for a new hash chain seal, or null. log.sealed and
+-- log.archived events do not.
 create function leat_core.first_to_seal(low bigint, high bigint) returns timestamptz
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     with recursive walk (position, at, needs) as (

@@ -40,9 +40,9 @@ const (
 	reconnectMax    = 5 * time.Second
 )
 
-// NOTIFY serializes the commits of a database. If SQL callers send crowd notifications within crowdWithin, the broker
-// switches to polling for crowdLasts, and they stop notifying. Polls and streams then check for messages every
-// lookOften instead of every slowPollInterval.
+// NOTIFY serializes the commits of a database. So after a burst of notifications from SQL callers (crowd is the count,
+// crowdWithin the window), the broker switches to fast polling for the duration crowdLasts, and the callers stop
+// notifying. Waiting consumers then check for messages at the interval lookOften instead of slowPollInterval.
 const (
 	slowPollInterval = time.Second
 	lookOften        = 10 * time.Millisecond
@@ -80,7 +80,7 @@ type Notifier struct {
 	followers   []func()
 	others      int                    // how many other brokers are alive; 1 while this is not known
 	pending     map[ChannelID]struct{} // channels not yet announced to the other brokers
-	crowded     time.Time              // until this time SQL callers need not notify
+	crowded     time.Time              // until this time the broker polls fast, so SQL callers can skip NOTIFY
 	interrupt   context.CancelFunc     // ends the wait for notifications
 }
 
@@ -343,8 +343,8 @@ func joinChannels(channels []ChannelID) string {
 	return strings.Join(texts, ",")
 }
 
-// The table is unlogged, so a row may disappear at any time. Each broker removes the rows
-// of brokers that have died.
+// enterSQL upserts the broker's heartbeat row, which may disappear at any time because leat.brokers is unlogged. It
+// also removes the rows of dead brokers.
 const enterSQL = `-- eventstore.enter
 with gone as (
     delete from leat.brokers b
@@ -372,7 +372,7 @@ const leaveSQL = `-- eventstore.leave
 delete from leat.brokers
 where id = $1`
 
-// enter renews the broker's row.
+// enter renews the broker's heartbeat row in leat.brokers.
 func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error {
 	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()

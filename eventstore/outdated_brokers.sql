@@ -1,7 +1,7 @@
--- Brokers of formats 1 and 2 never notice an upgrade, and later ones only within a second (migrations.Watch).
--- leat_core.fence recognizes them by the name of their sessions. If the URL sets another name,
--- leat_core.append recognizes their catalog events. Their statements begin with a comment that
--- names a package, which tells them from an application.
+-- Raises an error if the current statement comes from an outdated broker. Brokers of schema formats 1 and 2 never
+-- notice an upgrade, and later ones take up to a second (migrations.Watch). leat_core.fence detects them by their
+-- application_name or, if the URL overrides that, leat_core.append by their catalog events. Their statements differ
+-- from an application's by a leading comment that names a Go package.
 create function leat_core.refuse_outdated_broker() returns text
 language plpgsql set search_path = '' as $$
 begin

@@ -18,8 +18,9 @@ select leat_core.close_partitions($1)`
 select leat_core.end_partition($1)`
 )
 
-// closeFor limits how long one run of Maintain spends closing partitions, because no new ones can be created meanwhile.
-// After an upgrade from a release without closed partitions, the whole log has to be closed.
+// closeFor limits how long one run of Maintain spends closing partitions (recording summaries of finished ones),
+// because no new ones can be created meanwhile. After an upgrade from a release without closed partitions, the whole
+// log has to be closed.
 const closeFor = 5 * time.Second
 
 // Maintain creates partitions ahead of the position sequence, and rolls over old ones. It also detects a database
@@ -28,8 +29,8 @@ func (s *Store) Maintain(ctx context.Context) error {
 	return errors.Join(s.tendPartitions(ctx), s.EndPartition(ctx), s.NoticeRestore(ctx, false), s.TrimGaps(ctx))
 }
 
-// MakePartitions makes the partitions that are missing, and closes all that are due. Several brokers may call it at the
-// same time. No transaction has to wait for it.
+// MakePartitions creates missing log partitions, and closes (records summaries of) all finished ones that are due.
+// Several brokers may call it at the same time. It blocks no transaction.
 func (s *Store) MakePartitions(ctx context.Context) error {
 	_, err := s.pool.Exec(ctx, makePartitionsSQL)
 	return err

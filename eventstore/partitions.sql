@@ -5,7 +5,7 @@ begin
     execute format('create table leat.%I (like leat.events including defaults including indexes)', name);
     execute format('create trigger append_only_truncate before truncate on leat.%I '
         'for each statement execute function leat_core.refuse_change()', name);
-    -- As for leat.events_1: no payload may stay in PostgreSQL's statistics.
+    -- Disable planner statistics for message content, as on leat.events_1, so that they keep no payload samples.
     execute format('alter table leat.%I alter headers set statistics 0, alter payload set statistics 0', name);
     return format('leat.%I', name);
 end
@@ -40,11 +40,12 @@ begin
     end if;
     size := coalesce(size, leat_core.partition_size());
     select s.last_value + 1 into next_ from leat.position_seq s;
-    -- If the partition for new events was dropped by hand, its replacement ends at the next one. Its
-    -- earlier positions stay a gap.
+    -- If the partition for new events was dropped by hand, its replacement must end where the following partition
+    -- begins. The positions already used in the dropped partition stay uncovered.
     select coalesce(max(p.high), (select max(l.high) from leat.partitions l), 1),
         case when not bool_or(next_ >= p.low and next_ < p.high) then min(p.low) filter (where p.low > next_) end,
-        -- The partition created by a restore may already cover the range, but a rollover needs one more.
+        -- The partition created by a restore may already cover the range, but ending it early by age needs another
+        -- partition to switch to.
         greatest(next_ + ahead * size - 1, min(p.high) filter (where ahead > 1))
     into upper, ends, reach
     from leat_core.open_partitions() p
@@ -66,7 +67,7 @@ begin
     end loop;
     return made;
 exception
-    when lock_not_available or object_in_use then -- object_in_use: a query of the caller reads the log
+    when lock_not_available or object_in_use then -- object_in_use: the calling session has an open query on the log
         return 0;
 end
 $$;
@@ -81,8 +82,8 @@ $$;
 create function leat_core.end_partition(age interval) returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    last  bigint; -- the last position that was drawn
-    upper bigint; -- the end of its partition
+    last  bigint; -- the last position taken from the sequence
+    upper bigint; -- the end of the partition that currently receives events
     began timestamptz;
 begin
     if not pg_try_advisory_xact_lock(leat_core.lock_class('partitions'), 1) then
@@ -105,10 +106,10 @@ begin
 end
 $$;
 
--- Moves the sequence towards a position, and returns whether it has arrived. This needs a moment without
--- open appends, and new ones wait up to 50 ms for it. A leap is at most 2^29 positions, so that
--- leat_core.settled_position can tell the fences before it from those after it. Only the owner may alter
--- the sequence.
+-- Advances the position sequence towards target, and returns whether it got there. This needs a moment without open
+-- appends, and new ones wait up to 50 ms for it. One call skips at most 2^29 positions, so that
+-- leat_core.settled_position can still order the advisory locks of appends, which hold positions modulo 2^31. Only the
+-- owner may alter the sequence.
 create function leat_core.leap(target bigint) returns boolean
 language plpgsql security definer set search_path = '' set lock_timeout = '50ms' as $$
 declare

@@ -56,8 +56,8 @@ func TestPartitionsAreMadeOnce(t *testing.T) {
 	require.Zero(t, made)
 }
 
-// A week of 1,000 messages a second, each delivered and acked singly, fits into the largest partition. So ten years
-// need the partitions that lead up to that size, and one a week.
+// Partitions grow until one holds a week of 1,000 messages a second, each delivered and acked singly. So even over ten
+// years, the log needs only the smaller early partitions plus one a week.
 func TestPartitionsGrowWithTheLog(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -76,7 +76,8 @@ func TestPartitionsGrowWithTheLog(t *testing.T) {
 	require.Greater(t, largest, int64(3*1000*7*24*3600), "after 128 partitions")
 }
 
-// A large partition ends in leaps, each of which needs a moment without open appends.
+// Ending a large partition early skips its unused positions in several steps, each of which needs a moment without open
+// appends.
 func TestLargePartitionEnds(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -118,7 +119,7 @@ func TestRetentionOfAnAgedLog(t *testing.T) {
 	dropped, err := (&eventstore.Retention{Store: store, Age: time.Nanosecond}).Drop(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, partitions*dbtest.AgedPartition, dropped)
-	for range 2 { // before and after the compacted partitions are closed
+	for range 2 { // check twice: before and after maintenance marks the compacted partitions as closed
 		var steps, messages, differences int
 		require.NoError(t, pool.QueryRow(ctx, `select (select count(*) from leat.events where kind = 'log.dropped'),
 			(select count(*) from leat_core.stream_contents((leat_core.live_channel('aged-copies')).id, 0, 1000)),

@@ -54,7 +54,7 @@ func (p Pattern) Match(key string) bool {
 		at    = wordsOf(key)
 		next  int   // index of the next word of the pattern
 		many  = -1  // index of the last # that was reached
-		taken words // the key after the words that this # has taken
+		taken words // the rest of the key after the words consumed by the last # wildcard
 	)
 	for !at.none {
 		word, behind := at.cut()

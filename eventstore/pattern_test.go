@@ -18,7 +18,7 @@ func parsePattern(t require.TestingT, text string) eventstore.Pattern {
 	return p
 }
 
-// The links use the same cases (TestTopicsF19, in commands).
+// TestTopicsF19 in package commands runs the same pattern cases against topic links.
 func TestPatternF19(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -17,7 +17,7 @@ type Point struct {
 	CreatedAt  time.Time
 	End        Offset        // offset of the next message that will be published
 	Lag        int64         // messages from Next on that match, and are still in the stream
-	Age        time.Duration // age of the oldest of these messages; 0 if there are none
+	Age        time.Duration // age of the oldest message counted in Lag; 0 if there is none
 	Members    []PointMember
 	Lost       int64 // messages from Next on that retention has removed
 

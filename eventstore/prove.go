@@ -19,7 +19,7 @@ import (
 // ProofRequest says what to prove.
 type ProofRequest struct {
 	MessageID   MessageID
-	Events      []Position // the events of the message's family
+	Events      []Position // the events of the message, its origin, copies and corrections
 	WithoutData []Position // events whose data the caller is not allowed to read
 	Since       int64      // size of an older checkpoint; 0: none
 }
@@ -108,7 +108,7 @@ type prover struct {
 	to   Position // the last position of the tree
 
 	archived ArchivedLog // nil: there is only the database
-	border   Position    // events before it come from the archive
+	border   Position    // events before this position are read from the archive
 
 	segments []*tree.Segment // segments loaded so far, unordered
 	events   []evidence.ProofEvent
@@ -160,7 +160,7 @@ func (p *prover) consistency(since int64) ([][]byte, error) {
 		return nil, nil
 	}
 	s, err := p.segmentOf(since - 1)
-	if err == nil && s.Size != since { // a restore has resealed these events
+	if err == nil && s.Size != since { // the old tree ends inside a segment, because a restore resealed these events
 		err = p.hashGroups(s, []int64{since - 1})
 	}
 	if err != nil {
@@ -173,7 +173,7 @@ func (p *prover) consistency(since int64) ([][]byte, error) {
 	return bytesOf(path), err
 }
 
-// lastPosition returns the last position that the tree of an older size covers, or one before it.
+// lastPosition returns the last log position that the Merkle tree covered at an older size, or a lower bound for it.
 func (p *prover) lastPosition(size int64) (Position, error) {
 	if size <= 0 || size > p.size {
 		return 0, nil
@@ -185,7 +185,7 @@ func (p *prover) lastPosition(size int64) (Position, error) {
 	if s.Size == size {
 		return s.To, nil
 	}
-	last := s.From - 1 // a restore has resealed these events
+	last := s.From - 1 // the old tree ends inside a segment, because a restore resealed these events
 	for _, position := range s.Group(size - 1) {
 		if index, _ := s.Index(position); index < size {
 			last = position

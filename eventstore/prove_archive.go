@@ -24,7 +24,7 @@ type ArchivedLog interface {
 	LastSigned() (*tree.Segment, error)
 	// Declaration returns the channel.declared event of the channel that had a name at a position.
 	Declaration(channel string, at Position) (Position, error)
-	// Record returns the log.resealed event that has a rewrite.
+	// Record returns the position of the log.resealed event that records an erasure's change to a field.
 	Record(r *tree.Rewrite) (Position, error)
 }
 
@@ -81,7 +81,7 @@ func (s *Store) proveLive(ctx context.Context, req *ProofRequest) (proof *eviden
 	return proof, err
 }
 
-// eachEvent visits the events at some positions that have a segment, in order.
+// eachEvent visits the events at the given positions in order, skipping those that no Merkle tree segment covers.
 func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.Segment, visit func(*provable)) error {
 	var live []Position
 	for _, position := range positions {
@@ -111,7 +111,7 @@ func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.
 	})
 }
 
-// segmentsAt returns the segments of some positions.
+// segmentsAt returns the Merkle tree segment that covers each position.
 func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, error) {
 	found := map[Position]*tree.Segment{}
 	var live []Position

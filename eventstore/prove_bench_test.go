@@ -27,7 +27,7 @@ func BenchmarkProof(b *testing.B) {
 		require.NoError(b, store.Maintain(b.Context()))
 		_, err := pool.Exec(b.Context(), `insert into leat.events (kind, channel_id, actor, routing_key, payload, data)
 			select 'message.published', 1, 'test', 'k' || i, convert_to(repeat('x', 200), 'UTF8'),
-				case when i % 1000 = 0 then '{"correctedOrigin": 1}'::jsonb end -- makes these messages one family, for a single proof
+				case when i % 1000 = 0 then '{"correctedOrigin": 1}'::jsonb end -- mark these as corrections of message 1, so that one proof can cover them all
 			from generate_series(1, $1) i`, min(events-done, 1_000_000))
 		require.NoError(b, err)
 	}

@@ -72,7 +72,7 @@ func (p *prover) addHistory(req *ProofRequest, history []*provable) error {
 			if err := c.Check(); err != nil {
 				return errUnprovable(err)
 			}
-			c.Event, c.After = 0, 0 // a verifier does not have all records
+			c.Event, c.After = 0, 0 // check as a verifier would, who does not have all log.resealed events
 			e.withheld[c.Index] = e.withheld[c.Index] || erasures.Account(&c) == 0
 		}
 		p.add(e)
@@ -102,7 +102,7 @@ func (p *prover) add(e *provable) {
 	}
 	bare := e.Event
 	bare.Content, bare.Data, bare.RoutingKey = wire.Content{}, nil, nil
-	if e.archived && bare.Kind == string(MessagePublished) { // an archive has the defaults that the API fills in
+	if e.archived && bare.Kind == string(MessagePublished) { // strip the API defaults, which archived events have but database rows lack
 		if bare.Messages = nil; bare.Priority != nil && *bare.Priority == 0 {
 			bare.Priority = nil
 		}

@@ -27,7 +27,8 @@ func signing(tb testing.TB, store *eventstore.Store) (keys evidence.Keys, truste
 	return keys, trusted
 }
 
-// publish appends messages as the broker does. They correct message 1, so that one proof may have them all.
+// publish appends messages as the broker does. They are marked as corrections of message 1, so that one proof can cover
+// them all.
 func (c *chain) publish(n int) {
 	c.t.Helper()
 	c.exec(`insert into leat.events (kind, channel_id, actor, routing_key, payload, headers, data)
@@ -160,7 +161,8 @@ func TestProofRejectsEveryChange(t *testing.T) {
 	require.ErrorIs(t, err, evidence.ErrUnknownKey)
 }
 
-// An erasure keeps seals and proofs valid, again and again, and destroys what could confirm a guess.
+// Repeated erasures keep the hash chain and proofs valid, and destroy the salts that could confirm a guess of the
+// erased values.
 func TestRedaction(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
@@ -212,7 +214,8 @@ func TestRedaction(t *testing.T) {
 	require.NotEmpty(t, c.verify(nil).Faults, "an erasure does not hide an earlier change")
 }
 
-// The tree begins after the seals of earlier releases, which keep their digests and their limits.
+// The Merkle tree begins after the events that earlier releases sealed. Those keep their unsalted digests, and their
+// limits on what can be erased.
 func TestTreeAfterUnsaltedSeals(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
@@ -246,7 +249,7 @@ func TestTamperingWithTheTree(t *testing.T) {
 		require.NotEmpty(t, c.verify(nil).Faults, column)
 		c.tamper(flip)
 	}
-	for hash := range 4 { // two groups, their summary, and the rest
+	for hash := range 4 { // corrupt each stored hash: two 16-leaf subtrees, their parent, and the remaining leaves
 		flip := fmt.Sprintf(`update leat.tree_segments set hashes = set_byte(hashes, %[1]d, get_byte(hashes, %[1]d) # 1) where first_leaf = 0`, 33*hash+20)
 		c.tamper(flip)
 		require.NotEmpty(t, c.verify(nil).Faults, hash)

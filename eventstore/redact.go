@@ -20,21 +20,22 @@ type Redaction struct {
 	tx       pgx.Tx
 	segments tree.Segments
 	added    map[Position]bool
-	sealed   map[Position]tree.Commitments // the events' commitments before the erasure
-	limited  map[Position]Digest           // for events under an old seal: a digest of the fields that must not change
+	sealed   map[Position]tree.Commitments // salted hashes of the events' fields before the erasure
+	limited  map[Position]Digest           // for events sealed by earlier releases: a digest of the fields that must not change
 }
 
 const unsaltedSQL = `-- eventstore.unsalted
 select p from unnest($1::bigint[]) p where leat_core.has_unsalted_digest(p)`
 
-// BeginRedaction must precede the updates of the events at some positions, and Finish must follow
-// them. The transaction must hold the lock erase exclusively.
+// BeginRedaction must be called before an erasure updates the events at these positions, and Finish afterwards. The
+// transaction must hold the advisory lock "erase" exclusively.
 func BeginRedaction(ctx context.Context, tx pgx.Tx, positions []Position) (r *Redaction, err error) {
 	r = &Redaction{tx: tx, added: map[Position]bool{}, sealed: map[Position]tree.Commitments{}, limited: map[Position]Digest{}}
 	return r, r.Add(ctx, positions)
 }
 
-// Add is BeginRedaction for further events. Both read all earlier rewrites of the events' segments, which takes a while.
+// Add extends the Redaction to further events. Like BeginRedaction, it is slow, because it loads all changes that
+// earlier erasures made in the events' Merkle tree segments.
 func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 	positions = slices.DeleteFunc(slices.Clone(positions), func(p Position) bool { return r.added[p] })
 	if len(positions) == 0 {
@@ -155,8 +156,8 @@ func resealedEvents(rewrites []tree.Rewrite) (events []string, err error) {
 	return events, nil
 }
 
-// NoteRewrites appends log.resealed events for what an erasure has rewritten in an archive, after the log had dropped those
-// events. Package archive makes the argument.
+// NoteRewrites appends log.resealed events for the fields that an erasure has rewritten in archived events that
+// retention has already dropped from the log. rewrites comes from package archive.
 func (s *Store) NoteRewrites(ctx context.Context, rewrites json.RawMessage) error {
 	var list []tree.Rewrite
 	if err := json.Unmarshal(rewrites, &list); err != nil {

@@ -26,8 +26,8 @@ type Replica struct {
 	pool    *pgxpool.Pool
 	id      string        // ID of this Replica's row in leat.settled, which no other database can have
 	marking chan struct{} // mutex, held while a marker is written to leat.settled
-	begun   atomic.Int64  // number of the last marker whose write has started
-	mark    atomic.Int64  // number of the last committed marker
+	begun   atomic.Int64  // number of the last replay marker whose write to the primary has started
+	mark    atomic.Int64  // number of the last committed marker row, used to check the standby's replay
 	ready   atomic.Bool
 }
 
@@ -69,8 +69,8 @@ func (r *Replica) Reach(ctx context.Context) error {
 	return err
 }
 
-// Committing a marker also flushes all earlier commits to disk, from where the standby gets them. It does not wait for
-// synchronous standbys, which may be down.
+// localSQL makes the replay marker's commit flush locally. That also flushes all earlier commits, so that the standby
+// can receive them. The commit does not wait for synchronous standbys, which may be down.
 const localSQL = `-- eventstore.local
 select set_config('synchronous_commit', 'local', true)`
 
@@ -90,7 +90,8 @@ set mark = excluded.mark,
     position = excluded.position,
     at = excluded.at`
 
-// write commits a new marker on the primary, in a transaction that starts after the call. Concurrent calls share one.
+// write commits a marker row on the primary, whose replay shows that a standby has caught up. Its transaction starts
+// after the call. Concurrent calls share one marker.
 func (r *Replica) write(ctx context.Context) error {
 	begun := r.begun.Load()
 	select {

@@ -7,10 +7,10 @@ type Republish struct {
 	ID         Position // position of the republish.started event, by which the republish is resumed; 0 for a dry run
 	Source     string   // name of the channel that held the messages
 	Target     string
-	From, To   Position // range of the log; To is at most the settled position at the start
+	From, To   Position // log range to republish; To is capped at the log's readable end at the start
 	Rate       int      // messages per second; 0: no limit
 	Messages   int64    // published messages; in a dry run, messages that would be published
-	Bytes      int64    // bytes of their payloads
+	Bytes      int64    // total payload bytes of the republished messages
 	Copies     int64    // copies in all target channels; links may lead to several
 	Dead       int64    // copies that went to the dead letters, because the circuit of their key is not closed
 	Unroutable int64    // messages that were skipped, because no link takes them

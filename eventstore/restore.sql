@@ -37,7 +37,8 @@ begin
         return null;
     end if;
 
-    -- New connections wait for this transaction, and a promoted server may have no standby yet.
+    -- Commit without waiting for a synchronous standby: a newly promoted server may have none yet, and new connections
+    -- are blocked until this commits.
     perform set_config('synchronous_commit', 'local', true);
     lock table leat.home in share row exclusive mode;
     select h.* into known from leat.home h;
@@ -54,7 +55,8 @@ begin
         return null;
     end if;
     data := leat_core.begin_epoch(
-        -- Commit times are only roughly in the order of the write-ahead log.
+        -- Estimate the time to which the database was restored. Add 100 ms to the last replayed commit, because commit
+        -- times only roughly follow WAL order.
         case when not moved and (lost or replayed is not null) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
         jsonb_build_object(
             'from', jsonb_build_object('cluster', known.cluster::text, 'database', known.database::bigint, 'timeline', known.timeline),
@@ -66,9 +68,9 @@ begin
 end
 $$;
 
--- Appends a log.restored event with data, and begins a new epoch of each stream. Returns the event's
--- data. recovered is the time to which the database went back, or null if unknown. SQL callers may
--- have published since then, and their messages belong to the new epoch.
+-- Appends a log.restored event with data, and begins a new epoch (generation of offsets) of each stream. Returns the
+-- event's data. recovered is the time to which the database went back, or null if unknown. SQL callers may have
+-- published since then, and their messages belong to the new epoch.
 create function leat_core.begin_epoch(recovered timestamptz, data jsonb) returns jsonb
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -111,8 +113,9 @@ begin
     execute format('alter sequence leat.position_seq restart with %s', (select s.last_value + distance from leat.position_seq s));
     perform nextval('leat.position_seq');
     perform leat_core.make_partitions();
-    -- Unlike setval, a restart is transactional: readers see the new positions together with their
-    -- events. A fence is not needed, and would not fit the sequence that readers still see.
+    -- Skip leat_core.fence, the lock that tells readers of an open append. Unlike setval, a sequence restart is
+    -- transactional, so readers see the new positions only together with their events. The lock's position would also
+    -- not match the old sequence that they still see.
     perform set_config('leat.fenced', 'on', true);
 end
 $$;

@@ -70,7 +70,8 @@ func TestNoticeRestore(t *testing.T) {
 	require.EqualValues(t, 3, notice(true))
 	c.whole()
 
-	// The epochs come from the log, also for events that have left it.
+	// Stream epochs can be rebuilt from the log even after retention has dropped the log.restored events that began
+	// them.
 	c.exec(`select setval('leat.position_seq', min(low)) from leat.partitions where low > leat_core.settled_position()`)
 	c.exec(`select leat_core.alter_channel('s', '{"retention_messages": 1}', 'test')`)
 	c.exec(`select leat.publish('s', 'g')`)
@@ -96,7 +97,8 @@ func TestNoticeRestoreMayNot(t *testing.T) {
 	require.NoError(t, eventstore.New(pool).NoticeRestore(t.Context(), true))
 }
 
-// The original may have rolled over to its next partition just before it was lost. In a long log that is 2^31 positions away.
+// A restore must skip all positions that the lost database may have used. That database may just have jumped to its
+// next partition, which in a long log is 2^31 positions ahead.
 func TestRestoreSkipsALargePartition(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -28,15 +28,15 @@ type Retention struct {
 	Store *Store
 	// Age is the time for which events are kept at least. 0 keeps them for ever.
 	Age time.Duration
-	// Sealed keeps partitions that are not completely sealed. If the log has a seal, this
-	// is always so.
+	// Sealed keeps partitions until the hash chain covers all their events. It is implied once the log has a log.sealed
+	// event.
 	Sealed bool
-	// Archived keeps partitions that are not in an archive. While brokers archive continuously, this is always so,
-	// only their archive counts, and a partition also waits until they have checked its files.
+	// Archived keeps partitions until they are archived. It is implied while brokers archive continuously. Then only
+	// their archive counts, and they must also have verified a partition's files.
 	Archived bool
 }
 
-// logState is a LogState with what dropping partitions needs.
+// logState extends LogState with the details that retention needs to drop partitions.
 type logState struct {
 	LogState
 	pins       []LogPin
@@ -54,8 +54,8 @@ select coalesce((select b.first_position from leat.log_begin b), 1),
        (select a.archived_to from leat.archiver a),
        coalesce((select a.checked_to from leat.archiver a where a.checked_at > clock_timestamp() - interval '5 minutes'), 0)`
 
-// logPartitionsSQL has the partitions that have positions up to the settled position. For a step of retention, it
-// looks for archives only after the position $2, and finds the digests of only $3 partitions after it.
+// logPartitionsSQL lists the log's partitions up to its readable end, $1. To keep a retention step cheap, it looks for
+// archives only after position $2, and for the hash chain digests of only $3 partitions after that.
 const logPartitionsSQL = `-- eventstore.logPartitions
 with sealed as materialized (
     select (l.data ->> 'to')::bigint as to_position
@@ -103,7 +103,8 @@ func (s *Store) LogState(ctx context.Context, r *Retention) (LogState, error) {
 	return state.LogState, err
 }
 
-// BriefLogState is LogState without the pins of messages and dedup IDs, which cost as much as the backlog.
+// BriefLogState is like LogState, but does not report the partitions that messages and dedup IDs still need, because
+// the cost of finding them grows with the backlog.
 func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, error) {
 	state, err := s.logState(ctx, r, nil, false)
 	return state.LogState, err
@@ -111,7 +112,7 @@ func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, erro
 
 // step limits a logState to what the next compaction needs.
 type step struct {
-	held    bool // a message needs the first partition
+	held    bool // a message still needs the oldest partition, so it cannot be dropped
 	digests int  // number of partitions whose chain digest is looked up
 }
 
@@ -120,7 +121,7 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages
 		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.checkedTo); err != nil {
 			return err
 		}
-		rows, err := tx.Query(ctx, logPinsSQL, messages) // must run after pinnedAt has been read
+		rows, err := tx.Query(ctx, logPinsSQL, messages) // find the events still needed; read pinnedAt first, so later copies can be rechecked
 		if err != nil {
 			return err
 		}
@@ -222,8 +223,8 @@ func (s *Store) pruneHistory(ctx context.Context) error {
 	return nil
 }
 
-// Only two partitions need checking: the oldest complete one, which expires next, and the oldest compacted one, which
-// is freed next.
+// dueSQL checks whether retention has work to do. Only two partitions matter: the oldest complete one, which expires
+// next, and the oldest compacted one (reduced to the events still needed), which is freed next.
 const dueSQL = `-- eventstore.due
 with firsts as materialized (
     select distinct on (2) p as part, p.high <= coalesce((select b.first_position from leat.log_begin b), 1) as compacted
@@ -235,7 +236,8 @@ select exists (
            where not f.compacted and (f.part).high <= s.last_value + 1 and (t.ended > clock_timestamp() - $1::interval) is not true),
        coalesce((select leat_core.log_is_held((f.part).high) from firsts f where f.compacted), true)`
 
-// dropSome runs one compaction. With check, it first has the archive checked if that is all it waits for.
+// dropSome runs one compaction, which removes unneeded events from expired partitions. If check is set and only
+// unverified archive files prevent that, it has them verified first.
 func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) {
 	var expired bool
 	next := &step{digests: 2 * compactionPartitions}
@@ -244,10 +246,10 @@ func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) 
 	}
 	state, err := r.Store.logState(ctx, r, next, false)
 	if err == nil && state.chained && !slices.ContainsFunc(state.Partitions, func(p LogPartition) bool { return p.Digest != nil }) {
-		next.digests = math.MaxInt32 // after a restore, seals may end elsewhere than partitions
+		next.digests = math.MaxInt32 // search all partitions: after a restore, hash chain seals may not align with them
 		state, err = r.Store.logState(ctx, r, next, false)
 	}
-	if err != nil || state.archivedTo != nil && *state.archivedTo < state.Begin-1 { // a new archive is copying the kept events
+	if err != nil || state.archivedTo != nil && *state.archivedTo < state.Begin-1 { // drop nothing while a new archive is still copying old events that retention kept
 		return 0, err
 	}
 	if n := r.droppable(&state, "checkpoint"); n > 0 && pinnedBy(&state.Partitions[n-1], "checkpoint") {
@@ -292,7 +294,7 @@ func (r *Retention) droppableChecked(ctx context.Context, state *logState, n int
 	}
 	ready := r.droppable(&checked)
 	if !state.expires(n) {
-		n = r.droppable(state, "unarchived", "checkpoint") // include unarchived partitions: the run that archives them also verifies them
+		n = r.droppable(state, "unarchived", "checkpoint") // include unarchived partitions, because the archiver verifies them as it archives them
 	}
 	if state.expires(ready) || !state.expires(n) {
 		return ready, nil
@@ -307,9 +309,9 @@ func pinnedBy(p *LogPartition, what string) bool {
 	return slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.What == what })
 }
 
-// droppable returns how many partitions the next compaction covers, ignoring the kinds of pins in the last argument.
-// The last partition must end at a seal, so that the hash chain can continue. Recompacting only compacted partitions is
-// worthwhile only if the first can be dropped.
+// droppable returns how many partitions the next compaction covers, ignoring the pins (reasons to keep a partition)
+// named in the last argument. The last partition must end at a seal, so that the hash chain can continue. Recompacting
+// only compacted partitions is worthwhile only if the first can be dropped.
 func (r *Retention) droppable(state *logState, but ...string) (n int) {
 	var size, count int64
 	for i, p := range state.Partitions {
@@ -332,7 +334,7 @@ func (r *Retention) droppable(state *logState, but ...string) (n int) {
 	if slices.ContainsFunc(state.pins, func(pin LogPin) bool {
 		return pin.Blocks() && pin.Position < state.Begin && !slices.Contains(but, pin.What)
 	}) {
-		return 0 // a pin on already compacted events blocks any compaction
+		return 0 // something still needs the already compacted events, which blocks all compaction
 	}
 	return n
 }
@@ -340,7 +342,8 @@ func (r *Retention) droppable(state *logState, but ...string) (n int) {
 const takeSnapshotSQL = `-- eventstore.takeSnapshot
 select leat_core.take_snapshot($1) is not null`
 
-// takeSnapshots records what the queues held at a position, before the events that tell it are dropped.
+// takeSnapshots saves the contents of the queues as of a position, before retention drops the events needed to
+// reconstruct them.
 func (r *Retention) takeSnapshots(ctx context.Context, to Position) error {
 	for more := true; more; {
 		if err := r.Store.pool.QueryRow(ctx, takeSnapshotSQL, to).Scan(&more); err != nil {

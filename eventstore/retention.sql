@@ -21,8 +21,8 @@ declare
 begin
     -- With this constraint, ATTACH PARTITION need not scan the table.
     execute format('alter table %s add constraint bounds check (position >= %s and position < %s)', staged, low, high);
-    -- One kept message keeps the ids of its whole batch. They compress well, but PostgreSQL only compresses
-    -- rows above 2 kB. So such rows are padded until leat_core.pack_partition.
+    -- An event kept for one message still lists the ids of its whole batch. They compress well, but PostgreSQL only
+    -- compresses rows above 2 kB. So pad such rows to force compression; leat_core.pack_partition removes the padding.
     execute format($q$
         alter table %s
             add padding text generated always as (case when cardinality(message_ids) between 32 and 250 then repeat(' ', 2000) end) stored,
@@ -34,7 +34,8 @@ begin
 end
 $$;
 
--- Removes the padding from a staged table that has been filled. The rows stay frozen and compressed.
+-- Removes the padding that forced row compression from a partition's replacement table, once that is filled. The rows
+-- stay frozen and compressed.
 create function leat_core.pack_partition(low bigint) returns void
 language plpgsql security definer set search_path = '' as $$
 declare
@@ -64,7 +65,7 @@ declare
     object   name;
     appended bigint;
 begin
-    lock table only leat.events in access exclusive mode; -- every reader of a partition locks this first
+    lock table only leat.events in access exclusive mode; -- locking the parent is enough: every reader of a partition locks it first
     if exists (select from leat.archiver a where a.archived_to < to_position
         or greatest(a.checked_to, (select b.first_position - 1 from leat.log_begin b)) < to_position)
     then

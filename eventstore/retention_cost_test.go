@@ -11,7 +11,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// Retention and the list of partitions do not open those that stay: they would wait for the lock.
+// Neither retention nor listing the partitions opens a partition that is not being dropped. The test locks one, so
+// opening it would block.
 func TestRetentionLeavesLaterPartitionsAlone(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
@@ -33,7 +34,8 @@ func TestRetentionLeavesLaterPartitionsAlone(t *testing.T) {
 	c.whole()
 }
 
-// A copy keeps its origin, and pins it, from any later partition: active, closed, or partly trimmed.
+// Retention keeps a copy's original message and reports it as needed, whether the copy's later partition is active,
+// closed or partly trimmed.
 func TestLateCopyKeepsItsOrigin(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)

@@ -15,7 +15,7 @@ import (
 	"leat/queries"
 )
 
-// smallPartition is the size of the partitions here, which is also the smallest size of a
+// smallPartition is the number of positions per partition in these tests. It is also the smallest size of a hash chain
 // seal.
 const smallPartition = 1024
 
@@ -58,7 +58,7 @@ func (c *chain) pins() (what []string) {
 	return what
 }
 
-// whole compares the queue tables with the rest of the log, and rebuilds them from it.
+// whole checks that the queue tables match the events that remain in the log, and rebuilds them from those events.
 func (c *chain) whole() {
 	c.t.Helper()
 	c.exec(`select leat.make_partitions()`)
@@ -125,7 +125,7 @@ func TestRetention(t *testing.T) {
 	require.Greater(t, all[0].Position, to)
 }
 
-// A projection holds the events that it has not read. An open circuit needs no event.
+// Retention keeps the events that a projection has not read yet, but keeps none for an open circuit.
 func TestRetentionPins(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
@@ -189,7 +189,7 @@ func TestRetentionKeepsRepublishes(t *testing.T) {
 		require.NotZero(t, c.drop())
 	}
 
-	// A stream that keeps only its last message, and copies of its earlier messages.
+	// Republish from a stream that retains only its last message, so that only the republish needs the earlier ones.
 	c.exec(`select leat.publish_batch('e', array['a', 'b']::bytea[])`)
 	c.exec(`select leat.declare_link('e', 'to', 'all', null, null, null, null, null, null)`)
 	c.exec(`select leat.publish('e', 'c')`)
@@ -203,7 +203,7 @@ func TestRetentionKeepsRepublishes(t *testing.T) {
 	require.Empty(t, c.pins())
 	c.exec(`update leat.republishes set finished = true`)
 
-	// A copy whose payload is in an older partition.
+	// Republish a copy whose payload is stored with its original, in an older partition.
 	require.NotZero(t, c.drop())
 	c.exec(`select leat.publish('q', 'x')`)
 	c.exec(`select leat.nack('q', array(select receipt from leat.poll('q')), 'deadLetter')`)
@@ -271,7 +271,7 @@ func TestRetentionDoesNotWait(t *testing.T) {
 	c.whole()
 }
 
-// A partition that has ended early can leave the log, also if the log is sealed.
+// Retention can drop a partition that was ended before it was full, even if the log has a hash chain.
 func TestRetentionAfterEarlyEnd(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)

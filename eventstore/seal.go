@@ -43,10 +43,10 @@ select pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)
 const newestSealSQL = `
     select e.position, e.at, e.data from leat_core.last_seal() e`
 
-// Returns the range to seal, and the age of its first event. The range starts after the last seal, or at the log's
-// beginning, and ends at the settled position or a partition boundary. The age is null if there are only log.sealed and
-// log.archived events, which need no seal of their own. A partition with other events is due as soon as it ends,
-// because retention waits for its last seal.
+// unsealedSQL returns the next range to add to the hash chain, and the age of its first event. The range starts after
+// the last seal, or at the log's beginning, and ends at the log's readable end or a partition boundary. The age is null
+// if there are only log.sealed and log.archived events, which need no seal of their own. A partition with other events
+// is due as soon as it ends, because retention waits for its last seal.
 const unsealedSQL = `-- eventstore.unsealed
 with sealed as materialized (
     select coalesce(max((l.data ->> 'to')::bigint), 0) as to_position, max(l.data ->> 'digest') as digest
@@ -131,8 +131,8 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	return seal, tx.QueryRow(ctx, appendSealSQL, string(data)).Scan(&level, &seal.Position)
 }
 
-// readSeal makes blocks and a segment of the events from the seal's beginning up to a position, or of as many
-// events as a seal can have.
+// readSeal hashes events into the seal's block digests and Merkle tree segment. It reads from the seal's start up to
+// high, or until the seal is full.
 func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
 	names, err := channelNames(ctx, tx, s.From-1, high, new(sealEvents))
 	if err != nil {
@@ -160,7 +160,7 @@ func logRows(ctx context.Context, tx pgx.Tx) rowSource {
 	}
 }
 
-// unsalted returns how earlier releases added an event to a block.
+// unsalted returns a function that hashes an event into a block as earlier releases did, without salts.
 func unsalted(erased erasures, format1 bool) func(*blockHasher, [][]byte) {
 	if format1 {
 		return (*blockHasher).addFormat1
@@ -171,7 +171,7 @@ func unsalted(erased erasures, format1 bool) func(*blockHasher, [][]byte) {
 	}
 }
 
-// cover makes the blocks of a seal, for any source of events and any digest form.
+// cover computes a seal's block digests, reading events from rows and hashing each with add.
 func cover(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), high Position) error {
 	var b blockHasher
 	for to := s.From - 1; to < high; {

@@ -154,14 +154,14 @@ func TestTamperingIsFound(t *testing.T) {
 	third := c.seal()
 	undo := func(sql string, args ...any) { c.tamper(sql, args...); kinds, _ := c.faults(); require.Empty(t, kinds) }
 
-	// One byte of a payload.
+	// Tamper with one byte of a payload.
 	c.tamper(`update leat.events set payload = set_byte(payload, 0, 121) where position = 2049`)
 	kinds, faults := c.faults()
 	require.Equal(t, []eventstore.FaultKind{eventstore.FaultChanged}, kinds)
 	require.EqualValues(t, 2049, faults[0].From)
 	require.EqualValues(t, 3072, faults[0].To)
 	undo(`update leat.events set payload = set_byte(payload, 0, 120) where position = 2049`)
-	// Each column separately.
+	// Tamper with each column in turn.
 	for column, values := range map[string][2]string{
 		"at": {"at + interval '1 us'", "at - interval '1 us'"}, "actor": {"'nobody'", "'test'"}, "routing_key": {"''", "'k7'"},
 		"headers": {`'{"a": 1.5, "b": 1}'`, `'{"a": 1.50, "b": 1}'`}, "delivery": {"0", "null"}, "priority": {"null", "3"},
@@ -173,7 +173,7 @@ func TestTamperingIsFound(t *testing.T) {
 		require.Equal(t, []eventstore.FaultKind{eventstore.FaultChanged}, kinds, column)
 		c.tamper(`update leat.events set ` + column + ` = ` + values[1] + ` where position = 7`)
 	}
-	// A deleted event and an inserted event.
+	// Verification must detect a deleted event and an inserted one.
 	c.tamper(`update leat.events set position = 8000000 where position = $1`, second.From+10)
 	kinds, faults = c.faults()
 	require.Equal(t, []eventstore.FaultKind{eventstore.FaultRemoved}, kinds)
@@ -188,7 +188,7 @@ func TestTamperingIsFound(t *testing.T) {
 	require.Equal(t, fourth.From, faults[0].From)
 	undo(`delete from leat.events where position = $1`, fourth.From+3)
 
-	// Seals: a deleted one, a changed one, and a forged one.
+	// Verification must detect a deleted, a changed and a forged log.sealed event.
 	c.tamper(`update leat.events set kind = 'link.deleted' where position = $1`, second.Position)
 	kinds, faults = c.faults()
 	require.Equal(t, []eventstore.FaultKind{eventstore.FaultLink, eventstore.FaultChanged}, kinds)

@@ -58,7 +58,7 @@ func queryStored(ctx context.Context, db querier, sql string, args ...any) ([]tr
 			return s, err
 		}
 		copy(s.Root[:], root)
-		// Unreadable records are treated as missing, which verification reports.
+		// Treat log.resealed data that cannot be parsed as missing, which verification then reports.
 		var events map[Position][]tree.Rewrite
 		_, _ = json.Unmarshal(channels, &s.Channels), json.Unmarshal(resealed, &events)
 		for event, rewrites := range events {
@@ -83,7 +83,8 @@ func querySegments(ctx context.Context, db querier, sql string, args ...any) (al
 	return all, err
 }
 
-// With few channels, reading all is cheaper than finding those of the events.
+// channelNamesSQL returns all channels if there are at most 1,000, because that is cheaper than scanning the events for
+// the channels that they use.
 const channelNamesSQL = `-- eventstore.channelNames
 select c.id, c.name
 from leat.channels c
@@ -105,7 +106,7 @@ func channelNames(ctx context.Context, tx pgx.Tx, after, to Position, limit *int
 	return names, err
 }
 
-// treeAppender appends events to the tree. Its transaction must hold the lock seal.
+// treeAppender appends events to the Merkle tree. Its transaction must hold the advisory lock "seal".
 type treeAppender struct {
 	segment *tree.Segment
 	names   map[ChannelID]string
@@ -153,13 +154,13 @@ func insertSegment(ctx context.Context, tx pgx.Tx, s *tree.Stored) error {
 	return err
 }
 
-// digester adds sealed events to blocks, each in the form in which it was sealed.
+// digester recomputes the hash chain's block digests, hashing each event with the algorithm that originally sealed it.
 type digester struct {
 	segments tree.Segments
 	erased   erasures
 	event    rowEvent
 	treeFrom Position // events before this position were sealed by earlier releases
-	outside  Position // an event after treeFrom that no segment covers
+	outside  Position // an event that should be in the Merkle tree, but that no segment covers
 }
 
 const treeFromSQL = `-- eventstore.treeFrom

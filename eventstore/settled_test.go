@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
 }
 
-// follower reads the log repeatedly, up to the settled position.
+// follower reads the log repeatedly, up to the settled position (up to which no append is still open).
 type follower struct {
 	pool *pgxpool.Pool
 	from eventstore.Position

@@ -7,7 +7,8 @@ language sql stable as $$
     select leat_core.pseudonym(channel::text || ' ' || key)
 $$;
 
--- Appends the events for spent versions.
+-- Appends the events that record spent versions: per-key stream versions that must not be reused after an erasure or a
+-- restore.
 create function leat_core.record_spent(spent leat.spent_versions[], actor text) returns void
 language sql set search_path = '' as $$
     select leat_core.append('stream.indexed', p.channel_id, actor, null, jsonb_build_object('spentVersions', p.items))
@@ -19,7 +20,7 @@ language sql set search_path = '' as $$
     ) p
 $$;
 
--- Returns the spent versions that the events after a position record.
+-- Returns the spent (never to be reused) per-key stream versions that the events after a position record.
 create function leat_core.logged_spent(after bigint) returns setof leat.spent_versions
 language sql stable as $$
     select s.version, s.highest, e.channel_id, s.pseudonym collate "C"
@@ -27,8 +28,9 @@ language sql stable as $$
     cross join lateral jsonb_to_recordset(e.data -> 'spentVersions') s (version bigint, highest bigint, pseudonym text)
 $$;
 
--- Marks the versions assigned after a position as spent, before a restore removes their events. A key's current version
--- becomes the one before the first of them, even if that message is erased.
+-- Marks the per-key stream versions assigned after a position as spent (never to be reused), before a restore removes
+-- their events. Each key's current version goes back to the one before its first removed message, even if that message
+-- is erased.
 create function leat_core.spend_undone(last bigint) returns void
 language sql set search_path = '' set work_mem = '64MB' as $$
     with given as (
@@ -52,7 +54,7 @@ language sql set search_path = '' set work_mem = '64MB' as $$
             union all
             select l.* from leat_core.logged_spent(last) l
         ) s
-        group by s.channel_id, s.pseudonym, case when s.version = s.highest then s.highest end -- each erasure keeps its own row
+        group by s.channel_id, s.pseudonym, case when s.version = s.highest then s.highest end -- rows written by erasures (version = highest) are not merged with the others
     )
     select leat_core.record_spent(array(
         select row(s.*)::leat.spent_versions

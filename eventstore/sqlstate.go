@@ -19,7 +19,7 @@ import (
 	"leat/eventstore/pgsession"
 )
 
-// RetryAfter of temporary errors.
+// The retry delays that temporary errors suggest in RetryAfter.
 const (
 	retryRebuilding  = 1 * time.Second
 	retryUnavailable = 1 * time.Second
@@ -199,7 +199,8 @@ func mayHaveCommitted(err error) bool {
 		return false
 	}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		// A session can end after its commit, and a pooler can lose the server then (class 08).
+		// These errors can arrive after a successful commit: the session was terminated, or a pooler lost the server
+		// (SQLSTATE class 08).
 		return pg.Code == "57P01" || pg.Code == "57P02" || strings.HasPrefix(pg.Code, "08") || pg.SeverityUnlocalized == "PANIC"
 	}
 	return !pgconn.SafeToRetry(err) && !errors.Is(err, puddle.ErrClosedPool)
@@ -212,7 +213,7 @@ func Unreachable(err error) bool {
 	if errors.Is(err, context.Canceled) {
 		return false
 	}
-	if _, ok := errors.AsType[*pgconn.ConnectError](err); ok { // even if the server gave a reason, such as a wrong password
+	if _, ok := errors.AsType[*pgconn.ConnectError](err); ok { // any failure to connect counts as unreachable, even a wrong password
 		return true
 	}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
@@ -227,7 +228,7 @@ func Unreachable(err error) bool {
 		return false
 	}
 	if e, ok := errors.AsType[net.Error](err); ok {
-		if _, bare := e.(syscall.Errno); !bare { // each Errno has the methods of a net.Error
+		if _, bare := e.(syscall.Errno); !bare { // every Errno implements net.Error, so a bare one need not be a network failure
 			return true
 		}
 	}

@@ -34,7 +34,7 @@ type Store struct {
 	}
 
 	pool *pgxpool.Pool
-	gaps atomic.Pointer[string] // the gaps that were found last
+	gaps atomic.Pointer[string] // the log ranges found missing at the last check for manually dropped partitions
 
 	durable, replicated atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
 	pruned              atomic.Int64 // where the log began at the last pruneHistory
@@ -50,8 +50,8 @@ type querier interface {
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
 }
 
-// These settings make PostgreSQL use the indexes, even if the log was never analyzed. The
-// session may also have another encoding.
+// logSettingsSQL makes PostgreSQL use the indexes, even if the log was never analyzed. It also sets UTF-8, in case the
+// session has another client encoding.
 const logSettingsSQL = `-- eventstore.logSettings
 select set_config('enable_seqscan', 'off', true),
        set_config('enable_bitmapscan', 'off', true),
@@ -96,8 +96,8 @@ const ClockSlack = time.Minute
 // published.
 const SettlePatience = 5 * time.Second
 
-// How often Settle reads the settled position: first often, because most appends are short,
-// then more seldom.
+// settledBackoff paces how Settle polls for open appends to end: often at first, because most appends are short, then
+// less often.
 var settledBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}
 
 const behindSettledSQL = `-- eventstore.behindSettled
@@ -105,9 +105,9 @@ select e.at
 from leat_core.next_event($1::bigint + 1) e
 where e.position <= $2`
 
-// Settle waits until all committed events up to a position are settled, and returns the settled position. If older is
-// not zero, it waits only for events older than that time. On timeout the error is Busy, and names the session that
-// holds the log back.
+// Settle waits until all committed events up to a position are settled, which means that no earlier append is still
+// open, and returns the settled position. If older is not zero, it waits only for events older than that time. On
+// timeout the error is Busy, and names the session that holds the log back.
 func (s *Store) Settle(ctx context.Context, to Position, older time.Time, timeout time.Duration) (Position, error) {
 	for began, pause := time.Now(), settledBackoff.Min; ; pause = settledBackoff.Next(pause) {
 		settled, err := s.SettledPosition(ctx)

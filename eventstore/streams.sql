@@ -59,8 +59,8 @@ begin
 end
 $$;
 
--- Returns the current epoch of a channel. declared is the epoch of its declaration, which is valid
--- until the first restore of the database.
+-- Returns the current epoch (generation of offsets) of a channel. declared is the epoch of its declaration, which is
+-- valid until the first restore of the database.
 create function leat_core.epoch_of(channel integer, declared bigint) returns bigint
 language sql stable set search_path = '' as $$
     select coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), declared)
@@ -94,8 +94,9 @@ begin
 end
 $$;
 
--- Returns when the lease of a point's partition ends. A commit renews the lease of its own partition. An idle lease
--- follows the heartbeat of its broker instead, so that all idle readers cost one write. The planner inlines this.
+-- Returns when the lease on a replication point's partition ends. An offset commit renews the lease of its own
+-- partition. An idle reader's lease lasts as long as its broker's heartbeat instead, so that one write renews all idle
+-- leases. The planner inlines this.
 create function leat_core.lease_end(owner leat.reader, leased_until timestamptz) returns table (until timestamptz)
 language sql stable rows 1 as $$
     select case when isfinite(leased_until) then leased_until else coalesce((

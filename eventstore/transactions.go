@@ -7,10 +7,10 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Events do not name their transaction, but PostgreSQL's rows do. That is lost for rows which were
-// rewritten: by a restore, an erasure, or the conversion from format 1. Configurations and relays
-// work in subtransactions, whose ids are younger than that of their closing event. An erasure does not count as a
-// transaction, because a restore applies it wherever it ends.
+// transactionsSQL groups events into transactions by their rows' xmin, since events store no transaction ID. Rows
+// rewritten by a restore, an erasure or the conversion from format 1 have lost their original xmin. Configurations and
+// relays append in subtransactions, whose IDs are newer than that of their final event. An erasure does not count as a
+// transaction, because a restore applies it whatever position it restores to.
 const transactionsSQL = `-- eventstore.transactions
 with transactions as (
     select age(e.writer) as age, min(e.position) as first, max(e.position) as last, min(e.at) <> max(e.at) as spread,

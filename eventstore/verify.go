@@ -12,7 +12,7 @@ import (
 // chainCheck is a ChainPage while it is being verified.
 type chainCheck ChainPage
 
-// Size of a page. Verifying a page takes some tenths of a second.
+// Limits on how much of the hash chain one call verifies (a page), which takes a few tenths of a second.
 const (
 	pageSeals  = 1000
 	pageEvents = 1_000_000
@@ -166,8 +166,8 @@ func (p *chainCheck) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err er
 	return seals, err
 }
 
-// fits compares a seal with the seal before. After a gap, the seal can still be used to
-// verify its events.
+// fits checks that a seal continues the hash chain from the previous one, and reports whether it can be used to verify
+// its events. It still can after a gap in the chain.
 func (p *chainCheck) fits(s *Seal, last ChainPoint) bool {
 	fault := ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: s.Position}
 	switch {
@@ -263,7 +263,7 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		p.Erased++
 		p.noteErasure(gone.event)
 	}
-	if len(p.Faults) > faults { // block faults locate the change most precisely
+	if len(p.Faults) > faults { // skip the Merkle tree check: the block digests have located the change more precisely
 		return found, nil
 	}
 	return found, p.checkSegments(ctx, tx, d, after, to)
@@ -274,7 +274,7 @@ type sealedBlock struct {
 	Block
 	from    Position
 	seal    Position
-	format1 bool // the digest has the form of format 1
+	format1 bool // the digest was computed with the legacy hashing of format 1
 }
 
 func blocksOf(seals []Seal) (blocks []sealedBlock) {

@@ -14,11 +14,12 @@ type droppedData struct {
 	To     Position `json:"to"`
 	Bytes  int64    `json:"bytes"`            // disk size of the replaced partitions
 	Digest *Digest  `json:"digest,omitempty"` // digest of the hash chain at To; earlier releases omit it in a log without seals
-	// Kept has the digests of all events up to To that remain. A block lies in one partition.
+	// Kept has the digests of the events up to To that retention has kept, in blocks that each lie within one
+	// partition.
 	Kept      []Block `json:"kept,omitempty"`
-	Forgotten *string `json:"forgotten,omitempty"` // see leat_core.forgotten
+	Forgotten *string `json:"forgotten,omitempty"` // IDs of finished messages whose history was dropped; see leat_core.forgotten
 
-	event  Position // 0: there is no such event
+	event  Position // position of the log.dropped event; 0 if there is none
 	latest bool
 }
 
@@ -46,7 +47,7 @@ func readDropped(ctx context.Context, db session, event *Position) (droppedData,
 	return d, err
 }
 
-// sealsBegin returns the point that the first seal in the log continues.
+// sealsBegin returns the hash chain state from which the first seal still in the log continues.
 func (d *droppedData) sealsBegin() ChainPoint {
 	if d.Digest == nil {
 		return ChainPoint{}
@@ -63,8 +64,9 @@ func (d *droppedData) blocks() []sealedBlock {
 	return blocks
 }
 
-// verifyPage verifies the events that retention has kept if the page starts among them, and otherwise seals. A
-// ChainPoint among kept events uses the log.dropped event as its seal, and the chain's digest at their end.
+// verifyPage verifies one page of the hash chain. If the page starts among the old events that retention has kept, it
+// checks them against their log.dropped event, and otherwise it checks seals. A ChainPoint among kept events has the
+// log.dropped event as its Seal, and the chain's digest at the end of the dropped range.
 func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) error {
 	dropped, err := readDropped(ctx, tx, &p.Begin.Seal)
 	if err != nil {

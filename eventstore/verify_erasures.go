@@ -32,7 +32,7 @@ func (p *chainCheck) checkClaims(ctx context.Context, tx pgx.Tx, claims []tree.C
 		if err != nil {
 			return err
 		}
-		if erasure == 0 { // one fault is enough, because each search may read the rest of the log
+		if erasure == 0 { // stop at the first unexplained change: each search may read the rest of the log
 			p.fault(ChainFault{Kind: FaultChanged, From: c.Position, To: c.Position, Sealed: 1, Found: 1, Detail: c.Unaccounted().Error()})
 			return nil
 		}
@@ -47,12 +47,12 @@ func (p *chainCheck) noteErasure(event Position) {
 	}
 }
 
-// renewal identifies the rewrite records that are valid without a message.erased event in the log. Retention and
-// restores verify rewrites and record them again, but may drop the erasure events.
+// renewal identifies the log.resealed events (records of erased fields) that are valid without a message.erased event
+// in the log. Retention and restores verify such records and append them again, but may drop the erasure events.
 type renewal struct {
 	restored Position // the last log.restored event
 	dropped  Position // the end of the compacted partitions
-	carried  Position // the first seal after their log.dropped event and its records
+	carried  Position // the first log.sealed event after retention's log.dropped and log.resealed events
 }
 
 func (r *renewal) covers(c *tree.Claim) bool {
@@ -86,8 +86,9 @@ from leat_core.walk($q$
     limit 1
 $q$, leat_core.parts($1, $2, '{message.erased}', true), 0, 1) x (position bigint)`
 
-// findErasure returns the erasure of a claim, or 0. It adds message.erased events to known until one accounts for the
-// claim, going backwards from the record, which the erasure's own transaction has appended.
+// findErasure returns the message.erased event that explains a rewritten field, or 0. It searches backwards from the
+// field's log.resealed event, which the erasure appended in the same transaction, and adds each erasure that it reads
+// to known.
 func findErasure(ctx context.Context, tx pgx.Tx, known *tree.Erasures, c *tree.Claim) (Position, error) {
 	after, to := max(c.Position, c.After), c.Event
 	if c.Marker > 0 {

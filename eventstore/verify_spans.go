@@ -8,8 +8,9 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A verification reads the whole log, but must not lock all of it at once. So it reads span by span, and releases each
-// span's locks before the next. walk.sql does the same for results that are small enough to materialize.
+// Verification reads the whole log, but must not lock all of it at once. So it reads one span (a few partitions) at a
+// time, and releases each span's locks before the next. walk.sql does the same for results that are small enough to
+// materialize.
 
 const endOfLog = Position(math.MaxInt64)
 
@@ -24,7 +25,7 @@ func readSpans(ctx context.Context, tx pgx.Tx, after Position) (spans, error) {
 	return pgx.CollectRows(rows, pgx.RowTo[Position])
 }
 
-// of returns the number of the span that has a position.
+// of returns the index of the span (group of partitions) that contains a position.
 func (s spans) of(p Position) int {
 	i, _ := slices.BinarySearch(s, p)
 	return i

@@ -17,7 +17,7 @@ func (c *chain) requireFault(text string) {
 	require.Contains(c.t, fmt.Sprint(c.verify(nil).Faults), text)
 }
 
-// The owner of the database changes sealed events, and records that as an erasure does.
+// Verification detects a database owner who changes sealed events and disguises the change as an erasure.
 func TestForgedErasuresAreFound(t *testing.T) {
 	t.Parallel()
 	const (
@@ -81,7 +81,8 @@ func TestForgedErasuresAreFound(t *testing.T) {
 	require.ErrorContains(t, err, impossible)
 }
 
-// A forger can compute the digests of seals anew, and leave the signed root as it is. So every event must be in the tree.
+// A forger can recompute the hash chain's digests and leave the signed Merkle root alone. So verification must check
+// that every event is in the Merkle tree.
 func TestForgedSealsAreFound(t *testing.T) {
 	t.Parallel()
 	redigest := func(c *chain) {
@@ -105,7 +106,7 @@ func TestForgedSealsAreFound(t *testing.T) {
 			c.tamper(`update leat.events set payload = 'forged' where position = 2`)
 			redigest(c)
 		},
-		"has no seal": func(c *chain) { // the events pass for those of an earlier release
+		"has no seal": func(c *chain) { // disguise the events as sealed by an earlier release, which had no Merkle tree
 			c.tamper(`update leat.tree_segments set first_position = 4, last_position = 4, members = ''`)
 			c.tamper(`delete from leat.events where kind = 'log.sealed'`)
 			c.sealUnsalted()
@@ -127,7 +128,8 @@ func TestForgedSealsAreFound(t *testing.T) {
 	}
 }
 
-// The digests of kept events are in an event that a forger can write, too.
+// Tampering with events that retention has kept is detected, although a forger can also rewrite their digests in the
+// log.dropped event.
 func TestForgedRetentionIsFound(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
@@ -159,7 +161,8 @@ func TestForgedRetentionIsFound(t *testing.T) {
 	c.requireFault("not in the Merkle tree")
 }
 
-// Retention gives the kept events of a log without seals a part of the tree. A checkpoint still needs a seal.
+// In a log that was never sealed, retention still adds the events that it keeps to the Merkle tree. But no checkpoint
+// is signed before the first seal.
 func TestSigningBeginsAfterRetention(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)

@@ -16,7 +16,8 @@ func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *digester, 
 	}
 	var claims []tree.Claim
 	for _, s := range d.segments {
-		// A compacted segment's range may extend beyond the block that holds its events, into neighbouring blocks.
+		// Skip a Merkle segment with no events in this block of the hash chain. After retention, a segment's range may
+		// overlap neighbouring blocks that hold none of its events.
 		if (s.Start() <= after || s.Start() > to) && !s.Begun() {
 			continue
 		}
@@ -81,8 +82,8 @@ func (p *chainCheck) verifyRoots(ctx context.Context, tx pgx.Tx, seals []Seal) e
 	return err
 }
 
-// verifyKeptBlock verifies events that retention has kept. Their segments have lost their seals, but still have to lead
-// to the root of the next one.
+// verifyKeptBlock verifies old events that retention has kept. Their log.sealed events were dropped, but their Merkle
+// tree segments must still lead to the root in the next seal.
 func (p *chainCheck) verifyKeptBlock(ctx context.Context, tx pgx.Tx, block sealedBlock) error {
 	if _, err := p.verifyBlocks(ctx, tx, []sealedBlock{block}); err != nil {
 		return err

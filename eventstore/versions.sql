@@ -22,7 +22,8 @@ begin
 end
 $$;
 
--- Returns the content of an indexed message; no row for a tombstone. The planner inlines this.
+-- Returns the content of a message listed in a versioned stream's key index, or no row for a tombstone. The planner
+-- inlines this.
 create function leat_core.key_content(message_id bigint, origin_id bigint, copied bigint)
 returns table (payload bytea, content_type text, headers jsonb, at timestamptz, causes jsonb)
 language sql stable as $$
@@ -35,8 +36,8 @@ language sql stable as $$
     limit 1
 $$;
 
--- Returns indexed messages with their leat_core.key_content, in their order. at is null where that has no
--- row. Messages in one closed partition are read together.
+-- Returns the given entries of a versioned stream's key index with their content, in order. The column at is null where
+-- leat_core.key_content would return no row. Messages in the same closed (finished) partition are read together.
 create function leat_core.key_contents(entries leat.stream_keys[])
 returns table (version bigint, stream_offset bigint, message_id bigint, origin_id bigint, routing_key text,
     payload bytea, content_type text, headers jsonb, at timestamptz, causes jsonb)

@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The log keeps the versions of keys whose messages it has dropped, and of messages that were indexed later.
+// Per-key stream versions survive when retention drops the key's messages, including versions assigned after the
+// publish.
 func TestVersionsOutliveRetention(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)

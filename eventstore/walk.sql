@@ -36,9 +36,9 @@ begin
 end
 $$;
 
--- Runs a query for each part, until it has returned enough rows. The query is a constant text. It gets the first
--- position of the part as $1, the end as $2, and argument as $3. The result is stored before the caller reads
--- it, so the query should filter it and leave payloads out.
+-- Runs a query on each log range in parts, until it has returned enough rows. The query is a constant text with three
+-- parameters: the first position of the range, its end, and argument. The result is materialized before the caller
+-- reads it, so the query should filter it and leave payloads out.
 create function leat_core.walk(query text, parts int8range[], argument anyelement default 0, enough bigint default null) returns setof record
 language plpgsql stable set search_path = '' set jit = off as $$
 declare
@@ -59,7 +59,8 @@ begin
 end
 $$;
 
--- Returns the events of some kinds from the index events_rare, in any order. Without channels, those of all.
+-- Returns the events of the given kinds from the index events_rare, in any order. Without the argument channels, it
+-- searches all channels.
 create function leat_core.rare_log(kinds leat.event_kind[], after bigint default 0, upto bigint default null, channels integer[] default null)
 returns setof leat.events
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
@@ -106,7 +107,7 @@ declare
         order by e.channel_id, e.position
         limit 1 $q$;
 begin
-    return coalesce( -- the seal is nearly always in the next partition
+    return coalesce( -- try the next partition first, which nearly always has the log.sealed event
         (select s.digest from leat_core.walk(query, array[int8range(place + 1, coalesce(next, place + 1))], place) s (digest text) where next is not null),
         (select s.digest from leat_core.walk(query, leat_core.parts(place, null, '{log.sealed}'), place, 1) s (digest text)));
 end
@@ -141,7 +142,7 @@ begin
                     union all
                     (select n.*
                     from unnest(kinds) k (kind)
-                    cross join lateral ( -- the range of channels keeps the plan off the primary key
+                    cross join lateral ( -- matching channel_id with BETWEEN, not =, keeps the planner off the primary key
                         select * from leat_core.events_in(lower(part), upper(part)) e
                         where kinds is not null and e.kind = k.kind and e.channel_id between c.id and c.id and leat_core.is_rare(e.kind, e.data)
                         order by e.channel_id desc, e.position desc
@@ -164,13 +165,13 @@ begin
 end
 $$;
 
--- Returns the parts that may have events of a stream that begin below an offset.
+-- Returns the ranges of log positions that may hold a stream's events with a first offset below the given one.
 create function leat_core.stream_parts(channel integer, below bigint) returns int8range[]
 language sql stable set search_path = '' set enable_hashjoin = on as $$
     select array(
         select p.range
         from unnest(leat_core.parts()) p (range)
-        where p.range not in ( -- a merged partition matches none of the stale rows of its predecessors
+        where p.range not in ( -- compare exact ranges, so that stale summaries never exclude a merged partition
             select int8range(c.low, c.high) from leat.closed_partitions c
             except
             select int8range(s.low, s.high) from leat.stream_spans s where s.channel_id = channel and s.first_offset < below))

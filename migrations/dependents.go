@@ -19,7 +19,7 @@ var createFunctionPattern = regexp.MustCompile(`(?m)^\s*create function (leat(?:
 type pinned struct {
 	OID    uint32
 	Name   string // schema-qualified name
-	Rename string // statement that frees the name
+	Rename string // SQL that renames the function, to free its name for the new definition
 }
 
 const pinnedSQL = `-- migrations.pinned
@@ -29,7 +29,8 @@ select p.oid,
 from pg_proc p
 where format('%s.%s', p.pronamespace::regnamespace, p.proname) = any ($1) and p.oid::regprocedure::text <> all ($2)`
 
-// setAside renames the functions that could not be dropped and that the files create.
+// setAside renames the functions that cannot be dropped because other objects depend on them, so that the SQL files can
+// create new ones under the same names.
 func setAside(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]pinned, error) {
 	var names []string
 	for _, f := range files {

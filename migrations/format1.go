@@ -2,7 +2,7 @@ package migrations
 
 import (
 	"context"
-	_ "embed" // for the scripts of the conversion
+	_ "embed" // for embedding the SQL scripts that convert format 1
 	"fmt"
 	"regexp"
 	"strings"
@@ -15,8 +15,8 @@ var (
 	format1AfterSQL string
 )
 
-// format1Kinds returns the statements that add the event kinds of format 2. The conversion gets
-// republish.* by renaming replay.*.
+// format1Kinds returns the statements that add the event kinds of schema format 2 to a format 1 database. It omits
+// republish.*, which the conversion creates by renaming replay.*.
 func format1Kinds() (statements []string) {
 	for _, member := range format2.members() {
 		if kind, ok := strings.CutPrefix(member, "event_kind "); ok && !strings.HasPrefix(kind, "republish.") {
@@ -27,7 +27,8 @@ func format1Kinds() (statements []string) {
 }
 
 var (
-	// statementPattern is good enough for the frozen migrations of format 2.
+	// statementPattern splits SQL into statements. It is crude, but only has to handle the migrations of format 2,
+	// which never change.
 	statementPattern = regexp.MustCompile(`(?ms)^create function .*?^\$\$;$|^[a-z].*?;(?: --[^\n]*)?$`)
 	// emptyLogPattern matches the statements that set up an empty log.
 	emptyLogPattern = regexp.MustCompile(`^select nextval|^insert into leat\.views_alive|leat\.events_1\b`)
@@ -65,7 +66,8 @@ func (u *upgrade) convertFormat1(ctx context.Context) error {
 	return u.exec(ctx, "convert the data of format 1", format1AfterSQL)
 }
 
-// finishFormat1SQL needs the current tables and functions.
+// finishFormat1SQL completes the conversion from schema format 1. It must run after the current tables and functions
+// are installed.
 const finishFormat1SQL = `-- migrations.finishFormat1
 insert into leat.format1_log (last_position) select s.last_value from leat.position_seq s;
 select leat_core.rebuild_views()`

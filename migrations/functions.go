@@ -93,7 +93,7 @@ type function struct {
 	Signature string
 	Name      string   // schema-qualified name
 	Grantees  []string // as they follow "grant execute ... to"
-	Kept      bool     // it must not be dropped
+	Kept      bool     // the function must not be dropped, for example because another object depends on it
 
 	Applications bool // the function belongs to the application, not to Leat
 }
@@ -111,8 +111,8 @@ set digest = excluded.digest,
 
 // replaceFunctions replaces the functions, and records their digest.
 func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
-	// A body may name functions of a later file. With the empty search path, a file fails
-	// if it does not name its schema.
+	// Skip body checks, because a function may call one from a later file. The empty search path makes a file fail
+	// unless it schema-qualifies its names.
 	if _, err := tx.Exec(ctx, `set local check_function_bodies = off; set local search_path = ''`); err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func TestFunctionsAreReplaced(t *testing.T) {
 		create procedure leat.act() language sql as 'select 1';`)
 	require.Equal(t, "4", text(t, pool, "select leat.twice(2)::text"))
 
-	// A changed body, a changed result, a removed function, and an unchanged procedure.
+	// The new file changes a function body and a result type, removes a function, and leaves a procedure unchanged.
 	replace(t, pool, `create function leat.twice(n int) returns text language sql as 'select n::text || n::text';
 		create procedure leat.act() language sql as 'select 1';`)
 	require.Equal(t, "22", text(t, pool, "select leat.twice(2)"))

@@ -66,7 +66,7 @@ func run(ctx context.Context, u upgrade, numbered fs.FS, functions []fs.FS) (Res
 	if res.Functions {
 		res.Functions = false // set again once the functions have been replaced
 		if res.Owner != "" {
-			return res, nil // brokers of both versions can run together
+			return res, nil // a non-owner keeps the installed functions, which brokers of both versions can use
 		}
 		u.want, u.result = want, &res
 		if err := u.run(ctx); err != nil {
@@ -90,7 +90,7 @@ func Inspect(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Resul
 // withRights adds the state of the roles to a result of inspect.
 func withRights(ctx context.Context, pool *pgxpool.Pool, res Result) (Result, error) {
 	if res.From != res.To {
-		return res, nil // the roles need the schema
+		return res, nil // privileges cannot be checked until the schema is migrated
 	}
 	rights, err := readRights(ctx, pool)
 	res.Missing, res.Rights = rights.missing, rights.wrong

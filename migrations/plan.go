@@ -13,9 +13,9 @@ import (
 
 // Plan says what Run would do.
 type Plan struct {
-	Result // as Inspect returns it
+	Result // the current state of the database, as returned by Inspect
 
-	Steps []Step   // in their order
+	Steps []Step   // the pending migrations, in the order in which they would be applied
 	Locks []string // the tables that are locked against readers and writers until the upgrade commits
 }
 
@@ -66,7 +66,8 @@ func readPlan(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions
 	return plan, nil
 }
 
-// rereadLogSQL stands for what the conversion of format 1 does outside its scripts: it indexes the log, and rebuilds the queues.
+// rereadLogSQL is a placeholder that makes the plan list the log as read. The upgrade from storage format 1 reads the
+// log outside its scripts, to index it and to rebuild the queues.
 const rereadLogSQL = `select from leat.events`
 
 // defines reports whether a function file creates a function without parameters.

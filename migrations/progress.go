@@ -39,7 +39,7 @@ where p.datname = current_database() and p.relid = to_regclass('leat.events')`
 
 // indexProgress returns log attributes for an index that is being built on the log, if any.
 func (u *upgrade) indexProgress(ctx context.Context) []any {
-	ctx, cancel := context.WithTimeout(ctx, time.Second) // the pool may have no second connection
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // time out, because the upgrade may be using the pool's only connection
 	defer cancel()
 	var partitions, blocks string
 	if u.pool.QueryRow(ctx, indexProgressSQL).Scan(&partitions, &blocks) != nil {

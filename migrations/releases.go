@@ -2,7 +2,7 @@ package migrations
 
 import (
 	"context"
-	_ "embed" // for the fingerprints
+	_ "embed" // embeds the schema fingerprints of earlier releases
 	"fmt"
 	"slices"
 	"strings"
@@ -21,7 +21,7 @@ func (e *UnknownSchemaError) Error() string {
 		"keep using the build that created it, or start with an empty database", e.Version, e.Reason)
 }
 
-// format is a released schema without checksums of its migrations.
+// format describes the schema of an early release that did not record checksums of its migrations.
 type format struct {
 	version int64
 	// fingerprint has a line "name: member, member" for each relation and enum.
@@ -55,7 +55,8 @@ func (f *format) members() (members []string) {
 	return members
 }
 
-// The result does not depend on the version of PostgreSQL, or on objects that users have added.
+// missingMembersSQL finds the expected columns and enum labels that a database lacks. The result does not depend on the
+// version of PostgreSQL, or on objects that users have added.
 const missingMembersSQL = `-- migrations.missingMembers
 select array(
     select unnest($1::text[])

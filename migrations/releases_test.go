@@ -17,7 +17,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// withMigration returns numbered and one more migration.
+// withMigration returns the test's numbered migration files, plus one with the given name.
 func withMigration(name string) fs.FS {
 	files := maps.Clone(numbered.(fstest.MapFS))
 	files[name] = &fstest.MapFile{Data: []byte("select 1")}
@@ -109,7 +109,7 @@ func TestLongUpgradeLogsProgress(t *testing.T) {
 	defer func() { _ = blocker.Rollback(t.Context()) }()
 	_, err = blocker.Exec(t.Context(), wait)
 	require.NoError(t, err)
-	// The migration can only end after it has been logged.
+	// The migration stays blocked until this logger sees its progress message.
 	logger := slog.New(slog.NewTextHandler(writerFunc(func(line string) {
 		if strings.Contains(line, `msg="upgrade in progress" step="apply migration 00001_long.sql" elapsed=`) {
 			_ = blocker.Rollback(t.Context())

@@ -43,8 +43,8 @@ type rights struct {
 	wrong   bool     // a role or privilege is missing, and this session can fix that
 }
 
-// The rights are wrong after a restore with --no-acl, or on another server. The same restore
-// lets the public call all functions.
+// rightsStateSQL checks whether Leat's roles exist and have their privileges. These are lost in a restore with --no-acl
+// or to another server, which also lets PUBLIC call all functions.
 const rightsStateSQL = `-- migrations.rightsState
 select array_agg(r.name) filter (where r.id is null),
        bool_or(case when r.id is null then u.rolsuper or u.rolcreaterole else not has_schema_privilege(r.id, n.oid, 'usage') end)

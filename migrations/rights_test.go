@@ -30,8 +30,8 @@ const mayPublish = `select has_function_privilege('leat_publisher', 'leat.publis
 	|| exists (select from pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
 		where p.oid = 'leat.publish()'::regprocedure and a.grantee = 0)`
 
-// The owner of a database may not create roles: Run names them. After an administrator has
-// made them, and after a restore without rights, Run gives them their rights.
+// If the database owner may not create roles, Run reports the missing ones. Run grants their privileges once an
+// administrator has created them, and again after a restore without privileges.
 func TestRightsAfterRestore_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, nil).URL() // a private server, because roles are server-wide

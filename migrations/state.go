@@ -88,7 +88,7 @@ func identify(ctx context.Context, db querier, want *target) (found, error) {
 		return have, want.compare(have.version, have.checksums)
 	}
 	if have.format, err = recognize(ctx, db, have.version); err != nil {
-		// Another broker may have committed its upgrade between the two statements.
+		// Read the state again: another broker may have committed its upgrade since the first read.
 		if now, failed := readState(ctx, db); failed == nil && now.state != have.state {
 			return identify(ctx, db, want)
 		}
@@ -97,7 +97,8 @@ func identify(ctx context.Context, db querier, want *target) (found, error) {
 }
 
 const (
-	// Not to_regclass: its cache may predate the wait for the migration lock.
+	// bootstrappedSQL checks whether the migrator's own tables exist. It avoids to_regclass, whose cache may be stale
+	// after waiting for the migration lock.
 	bootstrappedSQL = `-- migrations.bootstrapped
 select count(*) = 2
 from pg_catalog.pg_class c

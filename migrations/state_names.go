@@ -13,7 +13,7 @@ var stateNames = strings.NewReplacer(
 
 	// The states of a FIFO key in leat.lanes.
 	"$LANE_READY", "0",
-	"$LANE_WAITING", "1", // its first message is not due yet
+	"$LANE_WAITING", "1", // the FIFO key's first message is not due yet
 	"$LANE_IN_FLIGHT", "2",
-	"$LANE_GONE", "3", // it has no messages, and the sweeper will delete it
+	"$LANE_GONE", "3", // the FIFO key has no messages, and the sweeper will delete its row
 )

@@ -18,7 +18,7 @@ import (
 type upgrade struct {
 	pool   *pgxpool.Pool
 	logger *slog.Logger
-	check  func(context.Context, pgx.Tx) error // see UpgradeIf; may be nil
+	check  func(context.Context, pgx.Tx) error // the caller's check, as passed to UpgradeIf; may be nil
 	want   target
 	result *Result
 
@@ -41,7 +41,8 @@ func (u *upgrade) run(ctx context.Context) error {
 	return nil
 }
 
-// The oldest format takes about 25 locks for each partition.
+// locksToUpgradeSQL estimates the max_locks_per_transaction that an upgrade needs. Upgrading the oldest storage format
+// takes about 25 locks per partition.
 const locksToUpgradeSQL = `-- migrations.locksToUpgrade
 select count(*), greatest(64 * ceil(25.0 * count(*) / current_setting('max_connections')::integer / 64)::integer,
     2 * current_setting('max_locks_per_transaction')::integer)
@@ -238,7 +239,7 @@ func (u *upgrade) exec(ctx context.Context, name, script string) error {
 	return u.step(ctx, name, func() error {
 		_, err := u.tx.Exec(ctx, script)
 		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Detail != "" {
-			return fmt.Errorf("%w: %s", err, pg.Detail) // names the object that is in the way
+			return fmt.Errorf("%w: %s", err, pg.Detail) // the detail names the object that blocks the migration
 		}
 		return err
 	})

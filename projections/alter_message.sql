@@ -34,13 +34,13 @@ begin
             ) r
             limit 1;
         end if;
-        if key is not null and not found then -- the message may be in a run with mixed keys
+        if key is not null and not found then -- not found by key: search the rows that hold messages of several keys
             select r.ctid as tid, r.routing_key into run
             from leat.queue_runs r
             where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer in (0, 1) and r.routing_key is null
               and r.first_id <= message_id and message_id = any (r.ids)
             limit 1;
-        elsif key is null then -- a copy, whose key is hard to find in the log: search the nearest runs first
+        elsif key is null then -- the message is a copy, whose key is hard to find: search the nearest ids first
             select r.tid, r.routing_key into run
             from (
                 (
@@ -73,7 +73,7 @@ begin
         if channel.mode = 'fifo' then
             perform leat_core.lock_lane(channel, run.routing_key);
         end if;
-        -- Meanwhile another transaction may have moved the message to another run.
+        -- Meanwhile another transaction may have moved the message to another row of leat.queue_runs.
         select r.ctid as tid, r.due_at, r.expires_at, r.rank into run
         from leat.queue_runs r
         where r.ctid = run.tid and r.channel_id = queue and r.state <= $DELAYED and message_id = any (r.ids)

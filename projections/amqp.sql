@@ -51,8 +51,9 @@ language sql stable as $$
     select now_ + interval '100 ms'
 $$;
 
--- Extends a parcel's very short expiry, so that its messages can reach the consumers that have room for them. If only
--- the first messages fit, they are added to the earlier parcels, and the others stay in rest.
+-- Extends the very short expiry of a parcel (batch of new messages), so that its messages can reach the consumers that
+-- have room for them. If only the first messages fit, they are added to the earlier parcels, and the others stay in
+-- rest.
 create function leat_core.hand_over(now_ timestamptz, queue leat.channels, inout parcels leat.parcel[], inout rest leat.parcel)
 language plpgsql stable as $$
 declare

@@ -15,7 +15,8 @@ declare
     parts   record;
 begin
     perform leat_core.need_read_committed('leat.cancel');
-    -- A publish may follow. If the queue has a limit, it needs the queue's lock too, which comes before row locks.
+    -- The transaction may publish next, which in a queue with a limit needs the queue-wide lock. Take that lock now,
+    -- because it must precede row locks.
     perform leat_core.take_append_locks(array(
         select leat_core.append_lock(queue, key)
         union
@@ -51,8 +52,9 @@ begin
 end
 $$;
 
--- Locks and returns the waiting runs that have a message with a key: all of them, or those that begin from low to high. It
--- goes by ascending id, so that the cancellations of keys that share runs do not deadlock. A run may be returned twice.
+-- Locks and returns the waiting runs (message batches) that have a message with a key: all of them, or those that begin
+-- from low to high. It goes by ascending id, so that the cancellations of keys that share runs do not deadlock. A run
+-- may be returned twice.
 create function leat_core.lock_key_runs(channel leat.channels, key text, low bigint, high bigint) returns tid[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -90,7 +92,7 @@ begin
         select r.ctid into locked from leat.queue_runs r where r.ctid = run.tid for update;
         if locked = run.tid then
             runs := runs || locked;
-        else -- another transaction has changed or split the run
+        else -- another transaction has changed or split this row of messages, so search again
             runs := runs || leat_core.lock_key_runs(channel, key, run.first_id, run.last_id);
         end if;
     end loop;

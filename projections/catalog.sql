@@ -61,7 +61,7 @@ language sql stable as $$
     union all
     select 'schedules', 'put', data || jsonb_build_object('name', data -> 'schedule', 'channel_id', channel, 'declared_at', at,
         'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
-    where kind = 'schedule.declared' and data ? 'version' -- earlier payloads lack the message
+    where kind = 'schedule.declared' and data ? 'version' -- older, unversioned events lack the message that the schedule publishes
     union all
     select 'schedules', 'patch', data || jsonb_build_object('name', data -> 'schedule')
     where kind = 'schedule.advanced'

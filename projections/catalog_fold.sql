@@ -88,7 +88,7 @@ begin
     select m.state
     from merged m
     where m.put is not null and not exists (select from removed r where r.n = m.n)
-      -- A user who was inserted by hand has no event, and so no permissions or tokens.
+      -- A user who was inserted by hand is not in the log, so leave out the permissions and tokens of that user too.
       and case when 'user_name' = any (t.ends)
           then m.state ->> 'user_name' in (select u.state ->> 'name' from leat_core.fold_catalog('users', upto) u) else true end;
 end

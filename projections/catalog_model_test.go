@@ -226,7 +226,8 @@ func TestG1CatalogModel(t *testing.T) {
 			t.Parallel()
 			w := newWorld(t, dbtest.New(t), uint64(seed))
 			w.fill()
-			// Without a snapshot, with one of the past as retention writes it, and with that of an upgrade.
+			// Three cases: no catalog snapshot, a snapshot of a past position as retention writes it, and the snapshot
+			// that an upgrade writes.
 			for _, snapshot := range []string{
 				`select`, `select leat_core.snapshot_catalog(max(position)) from leat.events where kind = 'config.applied'`, `select leat_core.after_migration_32()`,
 			} {

@@ -76,7 +76,7 @@ begin
                 from leat_core.catalog_differences(subject) d
             ) d
             group by d.effect, d.missing, d.page
-            order by d.effect = 'put', d.missing -- wrong rows may hold the unique values of missing ones
+            order by d.effect = 'put', d.missing -- insert missing rows last: wrong rows may still hold their unique values
         loop
             perform leat_core.write_catalog(subject, batch.effect, batch.states);
             changed := changed + cardinality(batch.states);

@@ -79,7 +79,7 @@ func TestCatalogOutlivesRetention(t *testing.T) {
 	w := newWorld(t, dbtest.New(t), 0)
 	dbtest.Partitions(t, w.pool, 1<<20)
 	w.fill()
-	for _, name := range []string{"q1", "q2", "f1", "s1", "x1"} { // their messages would block retention
+	for _, name := range []string{"q1", "q2", "f1", "s1", "x1"} { // recreate these channels empty, or their messages would block retention
 		require.NoError(t, failure(w.Change(t.Context(), "ann", commands.DeleteChannel{Name: name, Force: true}, declaration(name))))
 	}
 	exec(t, w.pool, `select leat_core.delete_mirror(name, 'ann') from leat.mirrors; select leat.declare_link('x1', 'q1')`)
@@ -88,7 +88,7 @@ func TestCatalogOutlivesRetention(t *testing.T) {
 	for partition := range 2 {
 		end := (partition + 1) << 20
 		exec(t, w.pool, `select setval('leat.position_seq', $1), leat_core.make_partitions(1 << 20)`, end+1)
-		exec(t, w.pool, `delete from leat.links`) // the snapshot must not adopt this
+		exec(t, w.pool, `delete from leat.links`) // retention's catalog snapshot must not include this manual change
 		dropped, err := retention.Drop(t.Context())
 		require.NoError(t, err)
 		require.EqualValues(t, end, dropped)

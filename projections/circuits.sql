@@ -1,15 +1,14 @@
--- The circuit of a FIFO key opens when a message of the key dies. Until the circuit is closed,
--- waiting and new messages of the key go to the dead letters. The circuit admits only two kinds
--- of messages: dead letters that a user recovers by id, and the probe. The probe is a dead letter
--- that the broker delivers again, to try whether the key works: see probes.sql.
+-- The circuit of a FIFO key opens when a message of the key dies. Until the circuit is closed, waiting and new messages
+-- of the key go to the dead letters. The circuit admits only two kinds of messages: dead letters that a user recovers
+-- by id, and the probe. The probe is a dead letter that the broker delivers again, to try whether the key works: see
+-- probes.sql.
 --
--- A transaction that changes the state of a circuit holds the row lock of the key's lane. Only a
--- rebuild locks the whole table instead, and leat_core.resume_probes only the circuit. Publishers
--- read the circuit under the key's append lock.
+-- A transaction that changes the state of a circuit holds the row lock of the key's lane (its row in leat.lanes). Only
+-- a rebuild locks the whole table instead, and leat_core.resume_probes only the circuit. Publishers read the circuit
+-- under the key's append lock.
 
--- Counts dead letters of FIFO keys, and opens the circuits that reach their threshold. The
--- messages died for a reason of their own, not because a circuit was open. The caller holds the
--- lanes.
+-- Counts dead letters of FIFO keys, and opens the circuits that reach their threshold. The messages died for a reason
+-- of their own, not because a circuit was open. The caller has locked the keys in leat.lanes.
 create function leat_core.fail_circuits(channel leat.channels, now_ timestamptz, actor text, reason text, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -51,10 +50,10 @@ begin
 end
 $$;
 
--- Opens a circuit: the waiting messages of the key become dead letters, except the admitted ones.
--- Returns how many messages died. If an open transaction publishes to the key, the sweeper finds
--- its messages later. culprit is the message whose death opens the circuit. Without a culprit, a
--- user opens the circuit, and only a user closes it again. The caller holds the lane.
+-- Opens a circuit: the waiting messages of the key become dead letters, except the admitted ones. Returns how many
+-- messages died. If an open transaction publishes to the key, the sweeper finds its messages later. culprit is the
+-- message whose death opens the circuit. Without a culprit, a user opens the circuit, and only a user closes it again.
+-- The caller has locked the key in leat.lanes.
 create function leat_core.trip_circuit(
     channel  leat.channels,
     now_     timestamptz,
@@ -91,9 +90,8 @@ begin
 end
 $$;
 
--- Moves the waiting messages of keys to the dead letters where the circuit is not closed.
--- Messages that the circuit admits stay. Returns how many messages died. The caller holds the
--- lanes.
+-- Moves the waiting messages of keys to the dead letters where the circuit is not closed. Messages that the circuit
+-- admits stay. Returns how many messages died. The caller has locked the keys in leat.lanes.
 create function leat_core.kill_waiting(channel integer, now_ timestamptz, actor text, keys text[]) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -120,10 +118,10 @@ begin
 end
 $$;
 
--- Updates the circuits after messages of FIFO keys have left their queue. An ack sets the
--- failures of the key back to 0, and an ack of the probe lets the circuit close. If the probe
--- leaves in another way, the sweeper tries the next dead letter. The caller holds the lanes.
--- channels has one element for each key, or one element for all keys.
+-- Updates the circuits after messages of FIFO keys have left their queue. An ack sets the failures of the key back to
+-- 0, and an ack of the probe (trial message) lets the circuit close. If the probe leaves in another way, the sweeper
+-- tries the next dead letter. The caller has locked the keys in leat.lanes. channels has one element for each key, or
+-- one element for all keys.
 create function leat_core.leave_circuits(now_ timestamptz, channels integer[], keys text[], ids int8multirange, acked boolean, actor text) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -160,11 +158,10 @@ begin
 end
 $$;
 
--- Closes a circuit. With recover, also recovers the dead letters of the key. Returns how many
--- messages moved. A redrive or a purge may hold some dead letters without the lane. If a user
--- closes the circuit (by is hand), the function waits for them. Otherwise it returns null and
--- changes nothing. Only a user recovers non-retryable dead letters. The caller holds the lane and
--- the append lock.
+-- Closes a circuit. With recover, also recovers the dead letters of the key. Returns how many messages moved. A redrive
+-- or a purge may hold some dead letters without locking the lane (the row of the key in leat.lanes). If a user closes
+-- the circuit (by = 'hand'), the function waits for them. Otherwise it returns null and changes nothing. Only a user
+-- recovers non-retryable dead letters. The caller holds the lane and the append lock.
 create function leat_core.end_circuit(circuit leat.circuits, now_ timestamptz, actor text, recover boolean, by text) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -182,8 +179,8 @@ begin
         if by <> 'hand' then
             return null;
         end if;
-        -- The other transactions may have split these runs. The next pass finds the parts that
-        -- are left.
+        -- The transactions that hold these rows of dead letters may split them. The next iteration finds the remaining
+        -- parts.
         perform from leat.queue_runs r
         where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
         order by r.first_id
@@ -193,7 +190,7 @@ begin
         moved := leat_core.kill_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
     end if;
     delete from leat.circuits c where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-    if circuit.state = 'closed' then -- the row only counted failures
+    if circuit.state = 'closed' then -- the circuit was not open: its row existed only to count failures
         return 0;
     elsif recover then
         if by <> 'hand' then
@@ -262,7 +259,8 @@ begin
                 changed := changed || circuit.channel_id;
             end if;
         end if;
-        -- hold_lanes may have made an empty lane, which stays only for a probe.
+        -- Locking the FIFO key may have created an empty row in leat.lanes. Release it, unless the circuit needs it for
+        -- a trial delivery.
         perform leat_core.free_lanes(now_, array[todo.channel_id], array[todo.routing_key]);
     end loop;
 end

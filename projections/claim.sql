@@ -29,22 +29,21 @@ language sql stable as $$
     order by 1, r.rank, i.id
 $$;
 
--- Delivers messages of one queue to several callers. Request i wants wants[i] messages, at least
--- one, under a lease of leases[i] (null: the lease of the queue). Returns a row for each message,
--- by request and then in the order of the queue.
+-- Delivers messages of one queue to several callers. Request i wants wants[i] messages, at least one, under a lease of
+-- leases[i] (null: the lease of the queue). Returns a row for each message, by request and then in the order of the
+-- queue.
 --
--- A message of more than 8 KiB comes without headers and payload, which commands.contents reads.
--- Many large payloads could need too much memory. Only a copy with headers of its own has
--- its headers here in any case.
+-- A message of more than 8 KiB comes without headers and payload, which commands.contents reads. Many large payloads
+-- could need too much memory. Only a copy with headers of its own has its headers here in any case.
 --
--- If the queue has fewer messages than the requests want, the requests get even shares. But the
--- first requests get at least grain messages each, and the last ones perhaps none. The reason is
--- that a delivery and its settlement cost more than the messages in them.
+-- If the queue has fewer messages than the requests want, the requests get even shares. But the first requests get at
+-- least grain messages each, and the last ones perhaps none. The reason is that a delivery and its settlement cost more
+-- than the messages in them.
 --
--- from_ids has a lower bound of the message ids for each rank. While a session holds an old
--- snapshot, the index keeps entries of messages that left long ago. The bounds let the scan skip
--- these entries. Only a call without from_ids finds every message: it begins at the queue's floor, and
--- raises the floor if it has passed many such entries all the same.
+-- from_ids has a lower bound of the message ids for each rank (priority level). While a session holds an old snapshot,
+-- the index keeps entries of messages that left long ago. The bounds let the scan skip these entries. Only a call
+-- without from_ids finds every message: it begins at the queue's floor (the stored start of its live index entries),
+-- and raises the floor if it has passed many such entries all the same.
 --
 -- may_stay_open says that the transaction is not the broker's own, so the claim locks no more than it needs.
 create function leat_core.claim(
@@ -69,8 +68,8 @@ create function leat_core.claim(
     content_type text,
     headers      text,
     payload      bytea,
-    published_to integer, -- the channel of the origin
-    causes       jsonb    -- the causedBy of the origin
+    published_to integer, -- the channel that the original message was published to
+    causes       jsonb    -- the causedBy ids of the original message
 )
 language plpgsql
 set search_path = ''
@@ -88,12 +87,12 @@ declare
     drawn   bigint[];      -- for each request that gets messages: its delivery, which is the position of its event
     ends    timestamptz[]; -- the lease deadline of each delivery
     pick    leat.pick;
-    parts   integer := 0;  -- number of picks that stop short of the end of their run
-    rests   leat.pick[];   -- the last pick of each run that is only partly claimed
+    parts   integer := 0;  -- number of picked slices that end before their run (message batch) does
+    rests   leat.pick[];   -- the last picked slice of each run (message batch) that is only partly claimed
     run     leat.queue_runs;
-    last    text; -- of a queue with key_concurrency: the last routing key that this claim serves
+    last    text; -- with key_concurrency: the last routing key that this call delivers from
     floor   record;
-    before  bigint; -- dead index entries read before the scan, if it starts at the floor
+    before  bigint; -- dead index entries read so far; set if the scan starts at the low-water mark
     done    text;
 begin
     select c as channel, exists (select from leat.views_alive) as alive into known
@@ -144,7 +143,8 @@ begin
             join leat.queue_runs r on r.ctid = p.tid
             cross join lateral unnest((coalesce(r.origins, r.ids))[p.start:p.upto]) o (id)));
     end if;
-    -- A run's picks are adjacent, and start at its first message. Each request's first pick appears in request order.
+    -- A pick is a slice of a run (message batch) for one request. The picks of a run are adjacent, and start at its
+    -- first message. Each request's first pick appears in request order.
     foreach pick in array picks loop
         if drawn[pick.request] is null then
             drawn[pick.request] := nextval('leat.position_seq');
@@ -159,10 +159,10 @@ begin
         end if;
     end loop;
 
-    -- A run's row is reused for the pick with its last message, or for the unclaimed remainder. Every other pick gets a
-    -- new row.
+    -- The row of a run (message batch) is reused for the picked slice with its last message, or for the unclaimed
+    -- remainder. Every other slice gets a new row.
     if cardinality(picks) = 1 then
-        -- If all messages come from one run, simple statements are enough.
+        -- If all messages come from one row of leat.queue_runs, simple statements are enough.
         if parts = 0 then
             update leat.queue_runs r
             set state = $IN_FLIGHT, delivery = drawn[1], deliveries = r.deliveries + 1, due_at = ends[1], owner = consumers[1], returned = null
@@ -229,7 +229,7 @@ begin
         where leat_core.active_from() = 1 or not exists (select from messages o where o.origin < leat_core.active_from());
     end if;
 
-    if not found then -- some origins are in closed partitions
+    if not found then -- some payloads are in older, closed partitions of the log
         return query
         select m.n, drawn[m.n], ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
             m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes

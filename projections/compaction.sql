@@ -115,7 +115,7 @@ begin
         select n.id from needed n
         union
         select m.position from named m join needed n on n.id = m.id where m.kind::text like 'message.%'
-        union -- this event is needed to verify an erased message, even one in a partition that is not replaced
+        union -- keep erasure events: verifying an erased message needs them, in any partition
         select c.erasure from compacted c where c.erasure is not null
         union
         select e.position
@@ -155,16 +155,16 @@ begin
         where p.high <= begins
           and (p.low not in (select distinct j.low from judged j)
             or p.low in (select m.low from mergeable m)
-            or p.low in (select w.low from wasteful w where coalesce(w.before, 0) < 4000000)) -- bounds the caller's memory
+            or p.low in (select w.low from wasteful w where coalesce(w.before, 0) < 4000000)) -- cap the events to recopy, which bounds the memory of the caller
         order by p.low
         limit 32) -- limits the number of locks that the caller takes
-    ), born as ( -- messages outside of streams whose first event remains
+    ), born as ( -- non-stream messages whose publish or copy event survives compaction
         select unnest(case when e.kind = 'message.copied' then e.message_ids else array[e.position] end) as id
         from expired e
         join judged j on j.position = e.position
         where e.kind in ('message.published', 'message.copied') and e.stream_offset is null
           and (j.kept or j.low not in (select r.low from replaced r))
-    ), marked as ( -- an id range may cover any id except that of a message whose history is complete
+    ), marked as ( -- group forgotten ids into ranges that avoid messages with a complete history
         select m.id, m.complete, count(*) filter (where m.complete) over (order by m.id) as island
         from (select id, n.id is not null and not earlier @> id as complete from born b full join needed n using (id)) m
     )

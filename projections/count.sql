@@ -1,6 +1,7 @@
 -- AMQP reports the length of a queue with each basic.get and queue.declare. A counter would cost every publish, claim
 -- and ack a write. So a long queue is counted once, and the caller keeps a tally: how many messages were waiting or in
--- flight at a settled position. The events since then tell how that number has changed.
+-- flight at a log position up to which all writers had finished. The events since then tell how that number has
+-- changed.
 
 -- Counts the messages of a queue that can be delivered now, or those that a stream has. since, held and runs are the
 -- tally that the last call returned, or null; runs is how many rows the last full count read. A short queue gets no
@@ -24,13 +25,14 @@ begin
         return;
     end if;
     if since is not null then
-        settled := leat_core.settled_position(); -- must be read before the statement that has to see all events up to it
+        settled := leat_core.settled_position(); -- read this position first, so that the next statement sees all events up to it
     end if;
     select t.* into since, held, runs, ready from leat_core.tally(channel, settled, since, held, runs) t;
 end
 $$;
 
--- Does the work of leat_core.count_ready. The function is stable, so it reads the runs and the log in one snapshot.
+-- Does the work of leat_core.count_ready. The function is stable, so it reads leat.queue_runs and the log in one
+-- snapshot.
 create function leat_core.tally(channel leat.channels, settled bigint, inout since bigint, inout held bigint, inout runs bigint, out ready bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
@@ -67,7 +69,7 @@ begin
     select count(*), coalesce(sum(cardinality(r.ids)) filter (where (r.expires_at <= now_) is not true), 0) into runs, ready
     from (
         select r.ids, r.expires_at from leat_core.ready_runs(channel.id, channel.max_priority, floor.ids) r where channel.mode = 'standard'
-        union all -- due, but not swept yet
+        union all -- delayed messages that are due, but that the sweeper has not yet made ready
         select r.ids, r.expires_at from leat.queue_runs r
         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.due_at <= now_ and coalesce(r.state = $DELAYED and r.channel_id = channel.id, false)
           and (select d.first_id from leat.queue_runs d where d.channel_id = channel.id and d.state = $DELAYED and d.first_id > 0 order by 1 limit 1) > 0
@@ -97,7 +99,7 @@ begin
             case
                 when e.kind in ('message.published', 'message.copied', 'message.recovered') then 1
                 when e.kind in ('message.acked', 'message.expired') then -1
-                when e.kind = 'message.dead_lettered' then case when e.data ->> 'reason' = 'expired' then 0 else -1 end -- message.expired has already counted it
+                when e.kind = 'message.dead_lettered' then case when e.data ->> 'reason' = 'expired' then 0 else -1 end -- an expired message was already subtracted for its message.expired event
                 when e.kind = 'message.discarded' then case when e.delivery is not null then -1 end
                 when e.kind = 'message.purged' then case e.data ->> 'reason' when 'queue_full' then -1 when 'cancelled' then -1 when 'retention' then 0 end
                 else 0

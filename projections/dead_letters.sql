@@ -42,7 +42,7 @@ declare
     channel  leat.channels := leat_core.hold_queue(queue);
     now_     timestamptz := clock_timestamp();
     upto     bigint;
-    held     text[]; -- keys that are recovered, and whose lanes are locked here
+    held     text[]; -- FIFO keys being recovered, which this function has locked in leat.lanes
     runs     tid[];
     redriven record;
 begin
@@ -56,7 +56,8 @@ begin
     limit 1;
     upto := coalesce(next, 9223372036854775807);
     if kind = 'message.recovered' and channel.mode = 'fifo' then
-        -- Opening a circuit requires the lane's lock, so holding the lanes keeps closed circuits closed.
+        -- Lock the FIFO keys in leat.lanes. Opening a circuit needs the same lock, so their closed circuits stay
+        -- closed.
         held := leat_core.hold_lanes(queue, array(
             select distinct r.routing_key
             from leat.queue_runs r
@@ -99,7 +100,7 @@ begin
         busy := busy - coalesce((select sum(upper(u) - lower(u)) from unnest(redriven.unroutable) u), 0);
     end if;
     if held <> '{}' and remaining > 0 then
-        perform leat_core.free_lanes(now_, array[queue], held); -- hold_lanes may have made an empty lane
+        perform leat_core.free_lanes(now_, array[queue], held); -- locking the FIFO keys may have created empty rows in leat.lanes
     end if;
 end
 $$;
@@ -114,14 +115,14 @@ declare
     channel    leat.channels := leat_core.hold_queue(queue);
     now_       timestamptz := clock_timestamp();
     dead       record;
-    held       text[]; -- keys that are recovered, and whose lanes are locked here
+    held       text[]; -- FIFO keys being recovered, which this function has locked in leat.lanes
     runs       tid[];
-    behind     tid[]; -- runs whose circuit is not closed
+    behind     tid[]; -- rows of dead letters whose key has a circuit that is not closed
     done       int8multirange;
     unroutable int8multirange := '{}';
 begin
-    -- An index finds a run by the id of its first message. For all other messages, this searches the
-    -- dead runs of the queue.
+    -- An index finds a run (message batch) only by the id of its first message. For all other messages, this searches
+    -- the dead runs of the queue.
     with wanted as materialized (
         select range_agg(int8range(u.id, u.id, '[]')) as ids from unnest(message_ids) u (id)
     ), found as materialized (
@@ -173,7 +174,7 @@ begin
         done := (leat_core.move_runs(now_, kind, queue, actor, behind, expires => now_ + ttl, data => '{"admitted": true}')).ids
             + (leat_core.move_runs(now_, kind, queue, actor, array(select u from unnest(runs) u except select u from unnest(behind) u),
                 expires => now_ + ttl)).ids;
-        perform leat_core.free_lanes(now_, array[queue], held); -- hold_lanes may have made an empty lane
+        perform leat_core.free_lanes(now_, array[queue], held); -- locking the FIFO keys may have created empty rows in leat.lanes
     end if;
     return array(
         select case
@@ -219,8 +220,8 @@ language sql immutable parallel safe as $$
             and detail in (leat_core.without_values(coalesce(cause ->> 'detail', '')), leat_core.without_ids(coalesce(cause ->> 'detail', '')))
 $$;
 
--- Returns whether a run may have messages that the filter chooses. If the filter has ids, the run
--- may have other messages too.
+-- Returns whether a run (message batch) may have messages that the filter chooses. If the filter has ids, the run may
+-- have other messages too.
 create function leat_core.is_chosen(run leat.queue_runs, filter leat.dead_filter) returns boolean
 language sql immutable as $$
     select (filter.routing_key is null or run.routing_key = filter.routing_key)
@@ -249,9 +250,9 @@ begin
 end
 $$;
 
--- Purges dead letters that are older than the retention of their queue, at most one page of runs
--- for each queue. Returns the greatest number of runs that were purged from one queue. low is the
--- lower bound of the scan, like since in leat.sweep.
+-- Purges dead letters that are older than the retention of their queue, at most one page of runs (message batches) for
+-- each queue. Returns the greatest number of runs that were purged from one queue. low is the lower bound of the scan,
+-- like since in leat.sweep.
 create function leat_core.sweep_dead(now_ timestamptz, low timestamptz, page integer) returns integer
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare

@@ -74,7 +74,7 @@ language sql immutable as $$
     order by 2, 3
 $$;
 
--- Returns what a duplicate has in common with the first message; null without a payload. Each attempt to
+-- Returns the content that must match between a duplicate and its original; null without a payload. Each attempt to
 -- publish has its own trace context, in the headers of some propagator, so these are ignored.
 create function leat_core.content(key text, content_type text, headers jsonb, payload bytea) returns bytea
 language sql stable as $$

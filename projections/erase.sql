@@ -77,7 +77,7 @@ begin
 end
 $$;
 
--- Returns the runs that have messages with these origins. It reads all runs, so the cheap condition
+-- Returns the runs (message batches) that have messages with these origins. It reads all runs, so the cheap condition
 -- comes first.
 create function leat_core.runs_of(wanted int8multirange) returns setof tid
 language sql stable as $$ -- runs under its callers' settings
@@ -187,11 +187,11 @@ declare
     causes jsonb := (
         select jsonb_object_agg(e.position, e.data - 'stack') from leat.events e where e.position = any (failures) and e.kind = 'message.dead_lettered');
     r      record;
-    channels integer[]; -- parallel to olds and news, which hold the unexpired dedup ids and their pseudonyms
+    channels integer[]; -- the channel of each unexpired dedup id in olds, whose pseudonym is in news
     olds     text[];
     news     text[];
 begin
-    -- Other dead letters may share the reason of an erased one.
+    -- Update the stored failure reason of other dead letters that share their dead-letter event with an erased message.
     if causes is not null then
         update leat.queue_runs q set cause = causes -> q.delivery::text
         where q.ctid = any (array(select x.ctid from leat.queue_runs x where x.state = $DEAD and x.cause <> causes -> x.delivery::text for update nowait));

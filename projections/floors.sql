@@ -2,8 +2,9 @@
 -- of a queue reads them all. A floor is a low-water mark for the live entries. It never becomes invalid, because any
 -- row that becomes ready below it later is marked with the current position in the column returned.
 
--- Returns the value for the column returned of a run or lane that becomes ready. The fence keeps the settled position
--- below it until this transaction ends, so no floor can overlook the row.
+-- Returns the log position to store in the column returned when a message batch or FIFO key becomes ready.
+-- leat_core.fence keeps the settled position (up to which all writers have finished) below it until this transaction
+-- ends, so no floor (lower bound of queue scans) can skip the row.
 create function leat_core.return_position() returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -13,9 +14,10 @@ begin
 end
 $$;
 
--- Returns the lowest id that a ready message can have, by rank + 1, and the earliest delivery that can be in flight.
--- A FIFO queue has one id, for the heads of its lanes. All is null if the queue has no floor. returns counts the rows
--- that have returned since the floor was stored.
+-- Returns the floor of a queue, where its scans start: the lowest id that a ready message can have, per priority
+-- (indexed by rank + 1), and the earliest delivery that can be in flight. A FIFO queue has one id, for the first
+-- messages of its keys. All are null if the queue has no floor. returns counts the rows that have become ready since
+-- the floor was stored.
 create function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
@@ -38,8 +40,8 @@ begin
 end
 $$;
 
--- Returns the runs and lanes that became ready after a position, each with the index of the floor entry that it
--- affects. The planner inlines this function and the next two.
+-- Returns the runs (message batches) and lanes (FIFO keys) that became ready after a position, each with the index of
+-- the floor entry (lower bound of a scan) that it affects. The planner inlines this function and the next two.
 create function leat_core.returned_after(queue integer, since bigint) returns table (place integer, id bigint)
 language sql stable as $$
     select r.rank + 1, r.first_id from leat.queue_runs r where r.channel_id = queue and r.returned > since
@@ -47,7 +49,8 @@ language sql stable as $$
     select 1, l.head_id from leat.lanes l where l.channel_id = queue and l.returned > since
 $$;
 
--- Returns the ready runs of a standard queue in the order of delivery. from_ids are those of a floor, or null.
+-- Returns the ready runs (message batches) of a standard queue in delivery order. from_ids are the lower bounds of the
+-- scan, from leat_core.floor_of, or null.
 create function leat_core.ready_runs(queue integer, max_priority integer, from_ids bigint[]) returns setof leat.queue_runs
 language sql stable as $$
     select r.*
@@ -59,7 +62,8 @@ language sql stable as $$
     ) r
 $$;
 
--- Returns the runs that a queue has in flight. from_delivery is that of a floor, or null.
+-- Returns the runs (message batches) that a queue has in flight. from_delivery is the lower bound of the scan, from
+-- leat_core.floor_of, or null.
 create function leat_core.leased_runs(queue integer, from_delivery bigint) returns setof leat.queue_runs
 language sql stable as $$
     select * from leat.queue_runs r where r.channel_id = queue and r.state = $IN_FLIGHT and r.first_id > 0 and r.delivery >= coalesce(from_delivery, 0)
@@ -84,8 +88,8 @@ language sql as $$
         + leat_core.dead_entries('leat.lanes_due')
 $$;
 
--- Raises a queue's floor to its current first live entries. It never waits: if another transaction is already doing so,
--- it leaves the work to that one.
+-- Raises a queue's floor (the point where its scans start) to its first live index entries. It never waits: if another
+-- transaction is already doing so, it leaves the work to that one.
 create function leat_core.raise_floor(channel leat.channels) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -94,18 +98,18 @@ declare
     raised leat.queue_floors;
     first  bigint;
 begin
-    if current_setting('transaction_isolation') <> 'read committed' then -- an older snapshot may not show all settled events
+    if current_setting('transaction_isolation') <> 'read committed' then -- at higher isolation levels, the snapshot may miss events committed since
         return;
     end if;
-    raised.position := leat_core.settled_position(); -- must be read before the statements that have to see all events up to it
+    raised.position := leat_core.settled_position(); -- read this position first, so that later statements see all events up to it
     known := leat_core.floor_of(channel.id);
     raised.ids := '{}';
     raised.delivery := coalesce((
         select r.delivery from leat_core.leased_runs(channel.id, known.delivery) r where r.delivery <= raised.position order by r.delivery limit 1),
         raised.position + 1);
     if exists (select from leat_core.returned_after(channel.id, raised.position) offset 1000) then
-        -- An open transaction is holding back the settled position. Store a floor without ids, so that claims need not
-        -- read all the rows that have become ready since.
+        -- An open transaction keeps the floor (lower bound of queue scans) from advancing. Store a floor without ids,
+        -- so that polls need not read all the rows that have become ready since.
         raised.position := 9223372036854775807;
     elsif channel.mode = 'fifo' then
         select l.head_id into first

@@ -25,8 +25,9 @@ begin
 end
 $$;
 
--- Returns the current basis of a key, and whether the snapshot with the version taken and the basis known is valid. Retention
--- has removed the versions up to trimmed. spent has the version and the highest version of the key's rows in leat.spent_versions.
+-- Returns the current basis of a key (a fingerprint of its history), and whether an application snapshot is still
+-- valid. taken is the version of that snapshot, and known is the basis stored with it. Retention has removed the
+-- versions up to trimmed. spent has the version and the highest version of the key's rows in leat.spent_versions.
 create function leat_core.key_basis(
     channel integer, key text, head bigint, trimmed bigint, spent bigint[], taken bigint, known bigint[], out basis bigint[], out valid boolean
 )
@@ -46,20 +47,21 @@ begin
     valid := taken <= head;
     if spent is not null then
         foreach span slice 1 in array spent loop
-            if span[1] in (0, span[2]) then -- the whole key was erased or undone
+            if span[1] in (0, span[2]) then -- all messages of the key were erased, or undone by a restore
                 low := greatest(low, span[2] + 1);
                 span[1] := 0;
             end if;
             valid := valid and taken not between span[1] + 1 and span[2];
         end loop;
     end if;
-    -- Without a basis, a snapshot may be as old as the first stream of this name.
+    -- A snapshot stored without a basis (history fingerprint) has an unknown age, so assume that it dates from the
+    -- first stream of this name.
     if known is null and taken > 0 and trimmed = 0 then
         known := array[stream.declared, stream.first_epoch, 0, 0];
         valid := valid and not exists (select from leat.channels c where c.name = stream.name and c.id <> channel and c.versioned);
     end if;
 
-    if head - low >= 100 then -- a shorter history is quicker to count
+    if head - low >= 100 then -- below 100 versions, recounting erased ones is faster than checking for erasures
         mark := leat_core.erasure_mark();
     end if;
     if mark >= 0 and (known[1], known[2], known[4]) = (stream.declared, stream.epoch, mark) and valid then
@@ -71,12 +73,12 @@ begin
 
     if taken = 0 or not valid then
         return;
-    elsif known is null then -- nothing can replace a snapshot of trimmed messages, so a mere doubt does not reject it
+    elsif known is null then -- a snapshot of trimmed messages cannot be rebuilt, so accept it when in doubt
         valid := leat_core.count_erased(channel, key, greatest(taken, low), head, spent) = 0;
         return;
     end if;
     valid := known[1] = stream.declared and (erased = known[3] or erased < known[3] and trimmed > 0);
-    if valid and known[2] <> stream.epoch then -- its last message has to be older than the restore
+    if valid and known[2] <> stream.epoch then -- the stream was restored: the last message of the snapshot must predate that
         valid := exists (
             select from leat.past_epochs p
             where p.channel_id = channel and p.epoch = known[2] and p.same_below > coalesce((

@@ -16,8 +16,9 @@ select leat_core.index_keys() or leat_core.find_wide_runs()`
 // indexSteps limits one call of IndexKeys to a few seconds, so that a backfill pauses regularly.
 const indexSteps = 64
 
-// IndexKeys adds settled events to the key index, up to 4 million of them, and removes those that retention has dropped.
-// Call it every second. It returns at once while another broker does this, or an erasure is changing the log.
+// IndexKeys adds committed events that no open transaction can precede to the key index, up to 4 million of them, and
+// removes those that retention has dropped. Call it every second. It returns at once while another broker does this, or
+// an erasure is changing the log.
 func (v *Views) IndexKeys(ctx context.Context) error {
 	more := true
 	for step := 0; more && step < indexSteps; step++ {
@@ -28,7 +29,7 @@ func (v *Views) IndexKeys(ctx context.Context) error {
 	return nil
 }
 
-// wrongSpan is a span of the key index that differs from the log.
+// wrongSpan is a range of log positions for which the key index differs from the log.
 type wrongSpan struct {
 	Low       eventstore.Position
 	Log, View json.RawMessage
@@ -62,7 +63,8 @@ func (v *Views) wrongSpans(ctx context.Context, limit int) (wrong []wrongSpan, e
 	return wrong, nil
 }
 
-// repairKeyIndex discards the index from its first wrong span on. Searches scan that part until IndexKeys has caught up.
+// repairKeyIndex discards the index from its first wrong range of positions on. Searches scan that part until IndexKeys
+// has caught up.
 func (v *Views) repairKeyIndex(ctx context.Context) error {
 	wrong, err := v.wrongSpans(ctx, 1)
 	if err != nil {

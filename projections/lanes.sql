@@ -1,5 +1,5 @@
--- Returns the waiting runs of a FIFO key in order, from the head of its lane on. due_at is that of a
--- delayed run. The planner inlines this function.
+-- Returns the waiting runs (message batches) of a FIFO key in order, starting at the message id head. due_at is that of
+-- a delayed run. The planner inlines this function.
 create function leat_core.lane_runs(queue integer, key text, head bigint)
 returns table (tid tid, first_id bigint, size integer, ids bigint[], due_at timestamptz, expires_at timestamptz)
 language sql stable as $$
@@ -10,17 +10,16 @@ language sql stable as $$
     order by r.first_id
 $$;
 
--- Updates the lanes of keys after their messages have moved. counts says how many messages of a
--- key are no longer in flight. heads has the id from which on messages of a key wait again. null
--- means that there are no such messages. channels has one element for each key, or one element
--- for all keys.
+-- Updates the lanes (state rows) of FIFO keys after their messages have moved. counts says how many messages of a key
+-- are no longer in flight. heads has the id from which on messages of a key wait again. null means that there are no
+-- such messages. channels has one element for each key, or one element for all keys.
 --
--- If a lane has no messages in flight, its next waiting message becomes its head, or else the probe
--- of its circuit, which a claim will recover. An empty lane is marked as gone, and the sweeper
--- deletes it. The caller holds the lanes. Returns whether a claim has anything to do in one of them now.
+-- If a lane has no messages in flight, its next waiting message becomes its head, or else the probe of its circuit,
+-- which a claim will recover. An empty lane is marked as gone, and the sweeper deletes it. The caller holds the lanes.
+-- Returns whether a claim has anything to do in one of them now.
 --
--- The statement looks up rows with lateral and limit, and changes them by ctid. With a join, the
--- planner could begin at the wrong table, and read all lanes or all runs.
+-- The statement looks up rows with lateral and limit, and changes them by ctid. With a join, the planner could begin at
+-- the wrong table, and read all lanes or all runs.
 create function leat_core.free_lanes(
     now_     timestamptz,
     channels integer[],
@@ -34,9 +33,9 @@ declare
     seen record;
     room boolean := leat_core.room_for_locks(least(coalesce(cardinality(keys), 0), case when channels[1] = all (channels) then 1024 end));
 begin
-    -- An empty lane is marked as gone only if this transaction gets its append lock, and the next statement still finds
-    -- it empty. Otherwise it stays parked behind the other lanes. It also stays at isolation levels above read
-    -- committed, where the next statement cannot see new messages.
+    -- An empty lane (FIFO key) is marked as gone only if this transaction gets its append lock, and the next statement
+    -- still finds it empty. Otherwise it stays parked behind the other lanes. It also stays at isolation levels above
+    -- read committed, where the next statement cannot see new messages.
     select array_agg(l.tid) as lanes, array_agg(l.head_id) as heads, array_agg(l.in_flight) as in_flight,
         array_agg(case
             when l.in_flight = 0 and current_setting('transaction_isolation') = 'read committed'
@@ -86,8 +85,8 @@ begin
 end
 $$;
 
--- Locks the lanes of messages in flight, in one order for all transactions. The caller locks the
--- runs of the messages only after this.
+-- Locks the lanes (FIFO keys) of messages in flight, in one order for all transactions. The caller locks the rows of
+-- the messages in leat.queue_runs only after this.
 create function leat_core.lock_lanes(deliveries bigint[], message_ids bigint[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -95,12 +94,11 @@ begin
         select distinct r.channel_id, r.routing_key
         from leat.queue_runs r
         where r.delivery = any (lock_lanes.deliveries) and r.state = $IN_FLIGHT and r.fifo
-          -- For many messages, it is cheaper to lock all lanes of the deliveries than to find the
-          -- right ones.
+          -- For many messages, it is cheaper to lock all FIFO keys of the deliveries than to find the right ones.
           and (cardinality(lock_lanes.message_ids) > 100 or r.ids && lock_lanes.message_ids)
         order by r.channel_id, r.routing_key
     ) d
-    cross join lateral ( -- looks up one lane after the other: a join may read all lanes
+    cross join lateral ( -- one index lookup per FIFO key: a join might read all of leat.lanes
         select from leat.lanes l
         where l.channel_id = d.channel_id and l.routing_key = d.routing_key
         order by l.turn desc
@@ -110,10 +108,9 @@ begin
 end
 $$;
 
--- Locks the lanes of keys, and makes the lanes that are missing. Returns the keys whose lanes are
--- locked now. The caller has to fill the new lanes, or to free them. The function skips lanes
--- that another transaction holds. It also skips a missing lane while another transaction
--- publishes to the key: that transaction makes the lane.
+-- Locks the lanes (state rows) of FIFO keys, and makes the lanes that are missing. Returns the keys whose lanes are
+-- locked now. The caller has to fill the new lanes, or to free them. The function skips lanes that another transaction
+-- holds. It also skips a missing lane while another transaction publishes to the key: that transaction makes the lane.
 create function leat_core.hold_lanes(queue integer, keys text[]) returns text[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -143,9 +140,9 @@ begin
 end
 $$;
 
--- Makes lanes for the keys that have none. A new lane is empty, unless the caller names its first
--- message. The caller has taken the append locks in an earlier statement. So this statement sees
--- the lanes that other transactions have made.
+-- Creates lanes (state rows) for the FIFO keys that have none. A new lane is empty, unless the caller names its first
+-- message. The caller has taken the append locks in an earlier statement. So this statement sees the lanes that other
+-- transactions have made.
 create function leat_core.make_lanes(
     queue integer,
     keys  text[],
@@ -166,7 +163,7 @@ begin
 end
 $$;
 
--- Locks the lane of a key before a change of its circuit. Makes the lane if it is missing.
+-- Locks the row of a FIFO key in leat.lanes before its circuit is changed. Creates the row if it is missing.
 create function leat_core.lock_lane(queue leat.channels, key text) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -198,11 +195,11 @@ language plpgsql as $$ -- runs under its callers' settings
 declare
     runs tid[];
 begin
-    -- Lanes are locked before runs, as everywhere. The deletion waits for transactions that hold
-    -- a run. Such a transaction may leave new runs, which only the next pass finds.
+    -- Lanes (FIFO keys) are locked before runs (message batches), as everywhere. The deletion waits for transactions
+    -- that hold a run. Such a transaction may leave new runs, which only the next pass finds.
     perform from leat.lanes l where l.channel_id = channel order by l.routing_key for update;
     loop
-        runs := array( -- each branch has its own index, so the runs of other queues are not read
+        runs := array( -- each branch has its own index, so the rows of other queues are not read
             select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state <= $DELAYED
             union all
             select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state = $IN_FLIGHT and r.first_id > 0

@@ -21,7 +21,8 @@ begin
     select c.* into channel from leat.channels c where c.id = queue;
     leases := array(select least(coalesce(leases[n], channel.lease), nullif(channel.processing_timeout, '0'))
         from generate_subscripts(deliveries, 1) n order by n);
-    -- A row lock would make this commit wait for the disk, too. So only late deliveries are locked.
+    -- Lock only the deliveries whose lease needs a restart, because any row lock makes this commit wait for a disk
+    -- flush too.
     select array_agg(distinct r.delivery) as deliveries, array_agg(i.id) as ids into late
     from unnest(restart_leases.deliveries, leases) d (delivery, lease)
     join leat.queue_runs r on r.delivery = d.delivery and r.state = $IN_FLIGHT

@@ -22,7 +22,7 @@ declare
     size    record;
     merged  boolean;
     room    bigint := 0;
-    refused integer[]; -- messages that this queue refuses separately
+    refused integer[]; -- messages whose copy this queue rejects, without affecting their other copies
     stopped text[];    -- keys for which this queue has rejected a message, so that later, smaller ones cannot overtake it
     request record;
     status  leat.write_status;
@@ -34,7 +34,7 @@ begin
     end if;
     foreach queue in array targets loop
         continue when queue.limit_messages + queue.limit_bytes = 0;
-        merged := false; -- another transaction may hold the queue: then all its messages are busy
+        merged := false; -- read the size only when needed: another transaction may have the queue locked
         stopped := null;
         for request in
             select array_agg(a.n) as msg_indexes, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes,
@@ -55,7 +55,7 @@ begin
                 end if;
                 merged := true;
             end if;
-            if not alive then -- the sizes are lost with the views
+            if not alive then -- queue sizes are unknown until the queue views are rebuilt
                 status := 'busy';
             elsif not oversized and (request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0)) then
                 status := 'over_limit';
@@ -111,8 +111,8 @@ begin
 end
 $$;
 
--- Adds the arrivals that are not dead to the sizes of the targets that have a limit. Older messages make room
--- for publishes if the overflow policy says so, and in queues of AMQP clients also for dead letters.
+-- Adds the incoming messages, except dead letters, to the sizes of the target queues that have a limit. Older messages
+-- make room for publishes if the overflow policy says so, and in queues of AMQP clients also for dead letters.
 create function leat_core.grow_queues(
     now_ timestamptz, targets leat.channels[], msg_indexes integer[], channels integer[], dead boolean[], origins bigint[],
     ids bigint[], cause text, bounced jsonb
@@ -134,7 +134,7 @@ begin
         elsif cause is null then
             perform leat_core.drop_oldest(queue.id, now_, ids[1]);
         elsif cause = 'dead_letter' and queue.amqp is not null then
-            -- The caller has locked runs, so waiting for the append lock could deadlock.
+            -- The caller has locked rows of leat.queue_runs, so waiting for the append lock could deadlock.
             if leat_core.try_append_lock(leat_core.append_lock(queue.id, '')) then
                 perform leat_core.merge_size(queue.id);
             end if;
@@ -159,7 +159,7 @@ declare
     next  bigint := first;
 begin
     if drawn - first > 200 and current_setting('transaction_isolation') = 'read committed' then
-        next := leat_core.settled_position(); -- must be read before the next statement, which has to see all rows below it
+        next := leat_core.settled_position(); -- read this position first, so that the next statement sees all rows below it
     end if;
     with old as (
         delete from leat.queue_sizes s where s.channel_id = queue and s.position >= first returning s.*

@@ -1,13 +1,16 @@
--- How the messages of a routing key are found in mixed runs. An index of their keys would slow down each batched publish.
--- Instead, the log's key index gives the ids of the key's messages, and the run of an id begins shortly before it.
+-- How the messages of a routing key are found in mixed runs (queue rows that hold messages of several keys). An index
+-- of their keys would slow down each batched publish. Instead, the log's key index gives the ids of the key's messages,
+-- and the run of an id begins shortly before it.
 
--- The ids of a mixed run differ by less than this. leat.wide_runs has the exceptions.
+-- The message ids in a mixed run (a queue row with several routing keys) differ by less than this value. leat.wide_runs
+-- has the exceptions.
 create function leat_core.mixed_width() returns integer
 language sql immutable as $$
     select 2048
 $$;
 
--- Lowers the size of mixed runs until any run of these ascending ids is within leat_core.mixed_width.
+-- Lowers size, the number of messages per queue row, until any that many neighbours in the ascending array ids differ
+-- by less than leat_core.mixed_width.
 create function leat_core.narrow_size(ids bigint[], inout size integer)
 language plpgsql immutable as $$
 begin
@@ -19,7 +22,8 @@ begin
 end
 $$;
 
--- Fills leat.wide_runs once after an upgrade, and returns whether it has done so. Runs only shrink, so the result stays true.
+-- Fills leat.wide_runs, which tracks the runs (message batches) whose ids lie unusually far apart, once after an
+-- upgrade. Returns whether it has done so. Runs only shrink, so the table stays valid.
 create function leat_core.find_wide_runs() returns boolean
 language plpgsql set search_path = '' as $$
 begin
@@ -40,7 +44,8 @@ begin
 end
 $$;
 
--- Returns the first waiting mixed run of each rank, for the ready runs (delayed = 0) and the delayed ones.
+-- Returns the first waiting mixed run (a queue row with several routing keys) of each priority, for the ready runs
+-- (delayed = 0) and the delayed ones.
 create function leat_core.mixed_fronts(queue integer) returns table (delayed integer, rank integer, first_id bigint)
 language sql stable as $$
     with recursive fronts (delayed, rank, first_id) as (
@@ -59,12 +64,12 @@ language sql stable as $$
     select * from fronts f where f.first_id is not null
 $$;
 
--- Returns ranges that include the ids of all messages that a queue has got with a key, from the id low on. Returns null if
--- that takes more than most lookups in the log.
+-- Returns ranges that include the ids of all messages that a queue has got with a key, from the id low on. Returns null
+-- if that takes more log lookups than the parameter most allows.
 create function leat_core.key_ids(queue integer, key text, low bigint, most integer) returns int8multirange
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
-    tail   bigint := greatest(low, (select s.high from leat.key_spans s order by s.low desc limit 1)); -- not indexed from here on
+    tail   bigint := greatest(low, (select s.high from leat.key_spans s order by s.low desc limit 1)); -- the key index does not cover the log from this position on
     ids    int8multirange;
     events bigint[] := '{}';
     piece  record;
@@ -72,13 +77,14 @@ begin
     if tail = low or tail < leat_core.active_from() then
         return int8multirange(int8range(low, null));
     end if;
-    -- Copies get their ids before their event gets its position, so an event in the tail may have ids below it.
+    -- Copies get their ids before their event gets its position, so an event in the unindexed tail of the log may list
+    -- ids from before that tail.
     select int8multirange(int8range(least(tail, min(e.id)), null)) into ids
     from (
         select case when e.kind = 'message.copied' then e.message_ids[1] end as id
         from leat_core.active_events() e
         where e.channel_id = queue and e.message_ids is not null and e.position >= tail
-        limit 64 * most -- neighbouring events cost far less than lookups
+        limit 64 * most -- allow 64 events per budgeted lookup, because sequential reads are far cheaper
     ) e
     having count(*) < 64 * most;
     while low < tail loop
@@ -98,8 +104,9 @@ begin
 end
 $$;
 
--- Returns ranges that include the first_id of each waiting mixed run with a key. It tries the key index and a scan of all
--- mixed runs with a growing budget, so that neither a long backlog nor a key with a long history is expensive by itself.
+-- Returns ranges that include the first_id of each waiting mixed run (a queue row with several routing keys) that
+-- contains a key. It tries the key index and a scan of all mixed runs with a growing budget, so that neither a long
+-- backlog nor a key with a long history is expensive by itself.
 create function leat_core.mixed_ranges(queue integer, key text) returns int8multirange
 language plpgsql stable as $$ -- runs under its callers' settings
 declare

@@ -70,7 +70,7 @@ func (m *model) snapshot(t *rapid.T) {
 	m.exec(t, `select leat_core.take_snapshot(leat_core.settled_position() - $1)`, rapid.IntRange(0, 12).Draw(t, "positions before the end"))
 }
 
-// checkPast computes the state at some of these positions from the snapshots, and compares it with the
+// checkPast computes the state at some of the remembered log positions from the snapshots, and compares it with the
 // stored content and with a full replay. Of a message whose events retention has dropped, only the state is known.
 func (m *model) checkPast(t *rapid.T) {
 	m.snapshot(t)

@@ -41,7 +41,7 @@ func (m *model) trim(t *rapid.T) {
 	m.stream.first = max(m.stream.first, len(m.stream.origins)-kept)
 }
 
-// redrive sends dead letters of s or d to the stream.
+// redrive sends dead letters of the queue s or d to the stream.
 func (m *model) redrive(t *rapid.T) {
 	queue := rapid.SampledFrom([]string{"s", "d"}).Draw(t, "queue")
 	chosen, ids := m.dead(t, queue)
@@ -55,8 +55,8 @@ func (m *model) redrive(t *rapid.T) {
 	}
 }
 
-// republish publishes the messages of x again, into the stream. It uses its own step size,
-// and another broker may continue the republish.
+// republish publishes the messages of the exchange x again, into the stream. It uses its own step size, and another
+// broker may continue the republish.
 func (m *model) republish(t *rapid.T) {
 	ctx := context.Background()
 	size := rapid.IntRange(1, 20).Draw(t, "size")
@@ -107,7 +107,7 @@ func (m *model) drop(t *rapid.T) {
 	m.exec(t, `select leat_core.make_partitions($1), leat_core.close_partitions()`, modelPartition)
 	retention := &eventstore.Retention{Store: eventstore.New(m.pool), Age: 1}
 	if m.sealed {
-		m.exec(t, `select leat_core.append('access.denied', null, 'test')`) // lets the partition's end be sealed
+		m.exec(t, `select leat_core.append('access.denied', null, 'test')`) // any later event lets the hash chain be sealed to the end of the partition
 		require.NoError(t, retention.Store.SealAll(context.Background(), 0))
 	}
 	contents, histories := m.needed(t)

@@ -44,11 +44,11 @@ type model struct {
 	pool     *pgxpool.Pool
 	views    *projections.Views
 	messages map[int64]*modelMessage
-	open     map[string]bool // keys of f with an open circuit
+	open     map[string]bool // keys of the FIFO queue f whose circuit is open
 	mortal   map[string]bool // queues whose messages expire
 	stream   modelStream
 	past     []remembered
-	through  []modelMessage // all messages that were published to x
+	through  []modelMessage // all messages that were published to the exchange x
 }
 
 var modelQueues = []string{"s", "f", "d"}
@@ -92,7 +92,7 @@ func (m *model) publish(t *rapid.T, commit bool) {
 	ctx := context.Background()
 	tx, err := m.pool.Begin(ctx)
 	require.NoError(t, err)
-	defer func() { _ = tx.Rollback(ctx) }() // rapid runs a failed case again and again
+	defer func() { _ = tx.Rollback(ctx) }() // always free the connection, because rapid reruns a failed case many times
 	ids := make([]int64, 1)
 	if len(keys) == 1 && expiries[0] == nil && priorities[0] == 0 { // use the function for one message, if the channel allows it
 		err = tx.QueryRow(ctx, `select leat.publish($1, $2::bytea, $3)`, queue, payloads[0], keys[0]).Scan(&ids[0])
@@ -139,7 +139,7 @@ func (m *model) age(t *rapid.T) {
 	ctx := context.Background()
 	tx, err := m.pool.Begin(ctx)
 	require.NoError(t, err)
-	defer func() { _ = tx.Rollback(ctx) }() // rapid runs a failed case again and again
+	defer func() { _ = tx.Rollback(ctx) }() // always free the connection, because rapid reruns a failed case many times
 	_, err = tx.Exec(ctx, `
 		set local session_replication_role = replica;
 		update leat.events set expires_at = now() where expires_at > now();
@@ -152,8 +152,7 @@ func (m *model) age(t *rapid.T) {
 	}
 }
 
-// sweep settles the expired messages: in f they become dead letters, in other queues they
-// are removed.
+// sweep settles the expired messages: in the FIFO queue f they become dead letters, in other queues they are removed.
 func (m *model) sweep(t *rapid.T) {
 	m.exec(t, `select leat.sweep(null)`)
 	for id, message := range m.messages {
@@ -180,7 +179,7 @@ func (m *model) found(t *rapid.T, sql string, args ...any) []int64 {
 	return ids
 }
 
-// die makes messages dead for a reason of their own.
+// die dead-letters a message for its own failure, as opposed to an open circuit.
 func (m *model) die(t *rapid.T, dead *modelMessage) {
 	dead.state, dead.admitted = "dead", false
 	switch dead.queue {
@@ -403,8 +402,8 @@ func (m *model) settle(t *rapid.T, what string) {
 	default:
 		m.exec(t, `select leat.nack($1, $2, $3, '0 s')`, queue, receipts, what)
 	}
-	// Messages that live on come first. If the death of another message opens the circuit,
-	// they are affected, too.
+	// Update the surviving messages before the dead-lettered ones, because a dead letter may open the circuit, which
+	// affects the survivors too.
 	var died []*modelMessage
 	for _, message := range chosen {
 		switch {
@@ -422,7 +421,7 @@ func (m *model) settle(t *rapid.T, what string) {
 	for _, message := range died {
 		m.die(t, message)
 	}
-	if swept { // the back-off after a lease is very short here, and has ended by now
+	if swept { // the retry delay after an expired lease is tiny in this test, so it is already over
 		m.sweep(t)
 	}
 	stale := ""
@@ -567,7 +566,8 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 		pool          *pgxpool.Pool
 		tried, passed int
 	)
-	// A sealed log keeps its partitions, so each case makes the later ones slower. Only a full run has many on one log.
+	// A sealed (hash-chained) log keeps its partitions, so each test case slows down the later ones. With -short, run
+	// only a few cases.
 	few := sealed && testing.Short()
 	rapid.Check(t, func(rt *rapid.T) {
 		if few && tried == passed && passed >= 5 { // after a failure, rapid needs every call to shrink the case

@@ -1,10 +1,10 @@
--- Picks messages of a FIFO queue. Locks as many free lanes as seem necessary, and reads their runs in
--- a later statement, which sees everything that was committed before the locks. A lane serves only
--- one request, so that a key has only one delivery in flight. When a request has got at least grain
--- messages, the next request gets the next lane.
+-- Picks messages of a FIFO queue. Locks as many free lanes (FIFO keys) as seem necessary, and reads their runs (message
+-- batches) in a later statement, which sees everything that was committed before the locks. A lane serves only one
+-- request, so that a key has only one delivery in flight. When a request has got at least grain messages, the next
+-- request gets the next lane.
 --
--- If the first message of a key has expired, the function settles this message before the key
--- goes on. An expired message behind others ends what the claim takes from the key.
+-- If the first message of a key has expired, the function settles this message before the key goes on. An expired
+-- message behind others ends what the claim takes from the key.
 create function leat_core.pick_fifo(
     queue        integer,
     now_         timestamptz,
@@ -40,18 +40,18 @@ declare
     source  refcursor;
     lane    record;
     run     leat.lane_run;
-    keys    text[];   -- keys of the lanes locked in this pass
+    keys    text[];   -- the FIFO keys locked in this iteration
     heads   bigint[];
-    tids    tid[];    -- their ctids; null once settling expired runs has moved the rows
-    likely  integer;  -- estimated number of messages in those lanes
-    again   text[];   -- lanes whose first run has expired
+    tids    tid[];    -- ctids of the locked leat.lanes rows; null once expiring messages has moved them
+    likely  integer;  -- estimated number of messages of the locked FIFO keys
+    again   text[];   -- FIFO keys whose first messages have expired
     behind  bigint[];
     expired tid[];
-    budget  integer := 100; -- expired runs that one claim settles; the sweeper settles the others
+    budget  integer := 100; -- most rows of expired messages to handle in one call; the sweeper does the rest
     picks   leat.pick[] := '{}';
     needs   integer[] := wants;
     open    integer[] := leat_core.series(cardinality(wants)); -- requests that want more messages
-    turn    integer := 1;                                      -- index in open of the request being served
+    turn    integer := 1;                                      -- the request being served, as an index into the array open
     request integer;
     streak  integer := 0; -- messages that the request got in its turn
     part    integer;
@@ -101,7 +101,7 @@ begin
                 select c.admitted, case when c.state = 'half_open' then c.message_id end as probe
                 from leat.circuits c
                 where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed'
-                  and exists (select from leat.circuits o where o.channel_id = queue) -- evaluated once, and usually false
+                  and exists (select from leat.circuits o where o.channel_id = queue) -- shortcut: evaluated only once, and most queues have no circuit rows
                 limit 1
             ) c on true
         loop

@@ -1,12 +1,12 @@
--- Prepares a standard queue for a claim by routing key, by splitting the first mixed runs that contain one of the keys.
--- If others is true, it also splits a page of the remaining mixed runs, so that a backlog of them is not searched
--- repeatedly. A transaction that may stay open should not lock those.
+-- Prepares a standard queue for a claim by routing key, by splitting the first mixed runs (rows with messages of
+-- several keys) that contain one of the keys. If others is true, it also splits a page of the remaining mixed runs, so
+-- that a backlog of them is not searched repeatedly. A transaction that may stay open should not lock those.
 create function leat_core.unmix_ready(channel leat.channels, routing_keys text[], from_ids bigint[], wants integer[], others boolean) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
     any_key boolean;
 begin
-    if others and routing_keys is not null then -- otherwise a claim could skip its key's first message while another claim splits that run
+    if others and routing_keys is not null then -- serialize the splitting of rows, or a poll could skip the first message of its key
         perform pg_advisory_xact_lock(leat_core.lock_class('filter'), channel.id);
     end if;
     foreach any_key in array array[false, true] loop
@@ -27,21 +27,21 @@ begin
 end
 $$;
 
--- Picks messages of a standard queue that bounds how many messages of a routing key are in flight. The
--- keys take turns: the first one is behind the last key of the last delivery. Within a key, higher
--- priorities come first. So a key with many messages does not hold up the others.
+-- Picks messages of a standard queue that bounds how many messages of a routing key are in flight. The keys take turns:
+-- the first one is behind the last key of the last delivery. Within a key, higher priorities come first. So a key with
+-- many messages does not hold up the others.
 --
--- A claim locks the keys that it serves, and counts their messages in flight in a later statement. It
--- skips keys that another claim holds. from_ids and leased are the queue's floor.
+-- A claim locks the keys that it serves, and counts their messages in flight in a later statement. It skips keys that
+-- another claim holds. from_ids and leased are the lower bounds of the scans, from leat_core.floor_of.
 create function leat_core.pick_in_turn(
     channel leat.channels, now_ timestamptz, wants integer[], routing_keys text[], from_ids bigint[], leased bigint, grain integer
 ) returns leat.pick[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
     need   integer := (select sum(w) from unnest(wants) w);
-    ranks  integer[]; -- the ranks that have ready runs
+    ranks  integer[]; -- the ranks (priority levels) that have ready messages
     lowest bigint;    -- the first ready message
-    few    text[];    -- the keys of all ready runs, if these are few
+    few    text[];    -- the routing keys of all ready messages, if these take up only a few rows
     busy   text[];
     first  text;
     key    text;
@@ -158,7 +158,7 @@ set enable_sort = off as $$
 declare
     channel  leat.channels;
     from_ids bigint[];
-    front    record; -- the first ready runs or lanes; if there are no others, no per-key lookup is needed
+    front    record; -- the first ready rows of the queue; if that is all, no per-key lookup is needed
 begin
     select c.* into channel from leat.channels c where c.id = queue and c.deleted_at is null and exists (select from leat.views_alive);
     if not found then
@@ -187,7 +187,7 @@ begin
             select k from unnest(routing_keys) k
             where (select l.state from leat.lanes l where l.channel_id = queue and l.routing_key = k order by l.turn desc limit 1) = $LANE_READY);
     elsif exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key is null) then
-        return routing_keys; -- the claims for these keys will split the mixed runs
+        return routing_keys; -- some rows mix several keys, so report all keys: polling them splits those rows
     end if;
     return array(
         select k from unnest(routing_keys) k

@@ -1,5 +1,5 @@
--- Picks messages of a standard queue: higher priorities first, and older messages first. Skips
--- runs that another claim holds.
+-- Picks messages of a standard queue: higher priorities first, and older messages first. Skips rows that a concurrent
+-- poll has locked.
 create function leat_core.pick_standard(
     channel      leat.channels,
     now_         timestamptz,
@@ -11,8 +11,8 @@ create function leat_core.pick_standard(
 language plpgsql
 set enable_sort = off as $$ -- leat_core.claim provides the other planner settings
 declare
-    -- This cursor reads one rank after the other, and only as far as the loop fetches. So it
-    -- costs one short index descent for each, and reads no more rows than the claim delivers.
+    -- This cursor reads one priority level after the other, and only as far as the loop fetches. So it costs one short
+    -- index descent for each, and reads no more rows than the claim delivers.
     heads cursor for
         select h.tid, h.size
         from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
@@ -38,8 +38,8 @@ declare
                 order by r.first_id
                 limit 1
             ) f
-            -- No event has the id of a copy as its position. The next event is from about the
-            -- same time.
+            -- Find the arrival time of the message. The id of a copy is not the position of any event, so use the next
+            -- event, which is from about the same time.
             cross join lateral leat_core.next_event(f.first_id) e
             order by e.at + k.rank * channel.priority_ageing
         ) k
@@ -75,7 +75,8 @@ declare
     part    integer;
 begin
     if wants = '{1}' and routing_keys is null and channel.priority_ageing = interval '0' then
-        -- This is the query of the cursor heads. A cursor would cost more than the one message.
+        -- Fast path for a single message: run the query of the cursor named heads directly, because opening a cursor
+        -- would cost more than the fetch.
         select h.tid, h.size into head
         from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
         cross join lateral (

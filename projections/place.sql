@@ -1,5 +1,5 @@
--- Raises LE001 while the queue views are lost or being rebuilt. Functions that read or write runs
--- call this first.
+-- Raises LE001 while the queue views are lost or being rebuilt. Functions that read or write leat.queue_runs call this
+-- first.
 create function leat_core.need_views() returns void
 language plpgsql as $$
 begin
@@ -10,8 +10,8 @@ begin
 end
 $$;
 
--- Returns the runs of the parcels that enter standard queues. The runs of a priority never overlap, so
--- the queue keeps the order. The planner inlines this function and the next.
+-- Splits the parcels (batches of new messages) for standard queues into runs (rows of leat.queue_runs). The runs of a
+-- priority never overlap, so the queue keeps the order. The planner inlines this function and the next.
 create function leat_core.standard_runs(now_ timestamptz, parcels leat.parcel[])
 returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text, keys text[],
     due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb)
@@ -23,7 +23,8 @@ language sql immutable as $$
     from (select p.*, generate_series(1, cardinality(p.ids), p.run_size) as low from unnest(parcels) p where p.mode = 'standard') p
 $$;
 
--- Returns the runs of the parcels that enter FIFO queues: one for each key of a parcel, of up to 100 messages.
+-- Splits the parcels (batches of new messages) for FIFO queues into rows of leat.queue_runs: one per key of a parcel,
+-- with up to 100 messages each.
 create function leat_core.fifo_runs(now_ timestamptz, parcels leat.parcel[])
 returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text,
     due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb, delivery bigint, cause jsonb, died_at timestamptz)
@@ -43,13 +44,14 @@ language sql immutable as $$
     where p.mode = 'fifo'
 $$;
 
--- Adds parcels to their standard queues. Unless the views are alive, the runs wait in leat.unplaced.
+-- Adds parcels (batches of new messages) to their standard queues. While the queue views are lost or being rebuilt, the
+-- rows wait in leat.unplaced.
 create function leat_core.place_standard(now_ timestamptz, parcels leat.parcel[], alive boolean) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
     p leat.parcel := parcels[1];
 begin
-    if alive and cardinality(parcels) = 1 and p.mode = 'standard' and cardinality(p.ids) <= p.run_size and p.due_at is null then -- fast path for a single ready run
+    if alive and cardinality(parcels) = 1 and p.mode = 'standard' and cardinality(p.ids) <= p.run_size and p.due_at is null then -- fast path: the messages are ready and fit into a single row
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, expires_at, ids, origins, headers)
         values (p.channel_id, false, p.ids[1], $READY, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
             p.expires_at, p.ids, p.origins, p.headers);
@@ -63,8 +65,8 @@ begin
 end
 $$;
 
--- Adds parcels to their FIFO queues, whose keys the caller has locked. Returns for each id of arrived
--- whether an open circuit has dead-lettered it, or null if that happened to none.
+-- Adds parcels (batches of new messages) to their FIFO queues, whose keys the caller has locked. Returns for each id of
+-- arrived whether an open circuit has dead-lettered it, or null if that happened to none.
 create function leat_core.place_fifo(now_ timestamptz, parcels leat.parcel[], queues integer[], arrived bigint[], alive boolean, wait boolean)
 returns boolean[]
 language plpgsql as $$ -- runs under its callers' settings
@@ -79,12 +81,12 @@ begin
         parcels := leat_core.apply_circuits(now_, parcels);
         dead := array(select a in (select unnest(p.ids) from unnest(parcels) p where p.death is not null) from unnest(arrived) a);
     end if;
-    if current_setting('transaction_isolation') <> 'read committed' then -- the snapshot may not show the lane of a key
+    if current_setting('transaction_isolation') <> 'read committed' then -- an old snapshot may miss the row of a FIFO key in leat.lanes
         alive := alive and not exists (select from unnest(parcels) p where p.mode = 'fifo' and p.death is null);
     end if;
     if alive and seen.unplaced then
-        -- With wait, the transaction may belong to an SQL caller and stay open for long. Such a
-        -- transaction must not place the runs of others.
+        -- With wait, the transaction may belong to an SQL caller and stay open for long. Such a transaction must not
+        -- move the messages of other publishers out of leat.unplaced.
         if not wait then
             perform leat_core.place_unplaced();
         end if;
@@ -101,7 +103,7 @@ begin
             select * from leat_core.fifo_runs(now_, parcels)
             returning channel_id, routing_key, first_id, state, due_at
         )
-        -- The statement leaves existing lanes alone, so an open publish never locks one.
+        -- The statement leaves the existing rows of FIFO keys alone, so an open publish never locks one.
         insert into leat.lanes (channel_id, routing_key, head_id, state, due_at)
         select distinct on (r.channel_id, r.routing_key) r.*
         from runs r
@@ -117,8 +119,8 @@ begin
 end
 $$;
 
--- Dead-letters the arrivals whose circuit is not closed, with one event for each queue. Returns the parcels
--- of FIFO queues, split into the dead messages and the others.
+-- Dead-letters the incoming messages whose circuit is not closed, with one event for each queue. Returns the parcels
+-- (message batches) of FIFO queues, split into the dead messages and the others.
 create function leat_core.apply_circuits(now_ timestamptz, parcels leat.parcel[]) returns leat.parcel[]
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -167,16 +169,15 @@ begin
 end
 $$;
 
--- Moves runs from leat.unplaced to the queue views: each run once, and the runs of a key in
--- order. Returns how many runs it has moved. If another transaction holds the append lock of a
--- key, all runs of this key stay until the next call. Only one transaction at a time does this
--- work, and the others leave the work to it. If the delay of a message is over, the next sweep
--- makes the message ready.
+-- Moves runs (message batches) from leat.unplaced, where they wait during a rebuild, to the queue views: each run once,
+-- and the runs of a key in order. Returns how many runs it has moved. If another transaction holds the append lock of a
+-- key, all runs of this key stay until the next call. Only one transaction at a time does this work, and the others
+-- leave the work to it. If the delay of a message is over, the next sweep makes the message ready.
 create function leat_core.place_unplaced() returns integer
 language plpgsql set search_path = '' as $$
 declare
     waiting record;
-    held    integer[] := '{}'; -- append locks of the keys whose runs stay
+    held    integer[] := '{}'; -- append locks held by others; the messages of those keys stay in leat.unplaced
     lock    integer;
     placed  integer;
 begin
@@ -199,7 +200,7 @@ begin
         select u.ctid as tid, u.*, c.id is not null as alive
         from leat.unplaced u
         left join leat.channels c on c.id = u.channel_id and c.deleted_at is null
-        where u.fifo -- new runs of standard queues may have come meanwhile
+        where u.fifo -- skip rows of standard queues that were added since those were moved
         order by u.first_id
         for update of u
     loop

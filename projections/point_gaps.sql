@@ -38,7 +38,7 @@ begin
     end if;
     low := lower(wanted);
     if cardinality(gaps) = 1 and p.match is null and not exists (select from leat_core.stream_messages(p.channel_id, low, 1)) then
-        return low; -- it has left the log, but every message is for this point
+        return low; -- the message is gone from the log, but a point without a filter needed it
     end if;
     return (
         with filters as materialized (

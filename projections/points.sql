@@ -141,7 +141,8 @@ begin
 end
 $$;
 
--- Moves a cursor from low to its next message, but not beyond high, and returns that offset. It never waits for a lock.
+-- Advances a partition of a replication point from the offset low to the next message that it has to process, but not
+-- beyond high, and returns that offset. It never waits for a lock.
 create function leat_core.pass_others(p leat.points, part integer, low bigint, high bigint, actor text) returns bigint
 language plpgsql set search_path = '' as $$
 declare

@@ -71,7 +71,7 @@ declare
     dropped bigint := 0;
 begin
     if (wanted.limit_messages, wanted.limit_bytes, wanted.overflow) <> (channel.limit_messages, channel.limit_bytes, channel.overflow)
-        or channel.amqp ? 'policyArguments' -- policy arguments may have changed a limit of 1 to 0
+        or channel.amqp ? 'policyArguments' -- an AMQP limit of 0 is stored as 1, so the columns may not show a change
     then
         dropped := leat_core.beyond_limit(wanted);
     end if;

@@ -1,13 +1,14 @@
--- After its cool-down, a circuit is half-open and names one dead letter as its probe. That message stays a dead letter,
--- and the key's lane stays ready, until a claim takes the lane. So users find and handle it like any other dead letter
--- while the queue has no consumer. The probe gets one attempt (leat_core.fail_runs).
+-- After its cool-down, a circuit is half-open and names one dead letter as its probe (trial message). That message
+-- stays a dead letter, and the key's lane (its row in leat.lanes) stays ready, until a claim takes the lane. So users
+-- find and handle it like any other dead letter while the queue has no consumer. The probe gets one attempt
+-- (leat_core.fail_runs).
 --
--- A non-retryable dead letter is never a probe, and later messages must not overtake it. So its circuit has no
--- probe_at as long as it is dead.
+-- A non-retryable dead letter is never a probe, and later messages must not overtake it. So its circuit has no probe_at
+-- as long as it is dead.
 
--- Chooses a key's oldest dead letter as the probe, skipping non-retryable ones that later messages have already been
--- allowed to pass. If there is none, the circuit may close. Returns false if another transaction has locked the
--- message. The caller holds the lane, and frees it afterwards.
+-- Chooses a key's oldest dead letter as the probe (trial message) of its circuit, skipping non-retryable ones that
+-- later messages have already been allowed to pass. If there is none, the circuit may close. Returns false if another
+-- transaction has locked the message. The caller has locked the key in leat.lanes, and frees it afterwards.
 create function leat_core.try_probe(circuit leat.circuits, now_ timestamptz) returns boolean
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -49,9 +50,9 @@ begin
 end
 $$;
 
--- Recovers the probe of a half-open circuit for a claim, which holds the lane, and returns whether it did. idle means
--- that the key has no admitted message waiting. If the probe is no longer a dead letter either, it was purged or
--- redriven, and the sweeper tries the next dead letter.
+-- Recovers the probe (trial message) of a half-open circuit for a poll, which has locked the key in leat.lanes, and
+-- returns whether it did. idle means that the key has no admitted message waiting. If the probe is no longer a dead
+-- letter either, it was purged or redriven, and the sweeper tries the next dead letter.
 create function leat_core.recover_probe(queue integer, key text, probe bigint, idle boolean, now_ timestamptz) returns boolean
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -78,7 +79,7 @@ end
 $$;
 
 -- Starts the cool-down of circuits that were blocked by one of these messages, which are no longer dead letters. Purges
--- and redrives do not lock lanes, so the circuit's row lock orders the event among those of its key.
+-- and redrives do not lock the key in leat.lanes, so the circuit's row lock orders the event among those of its key.
 create function leat_core.resume_probes(queue integer, keys text[], ids int8multirange, now_ timestamptz, actor text) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

@@ -52,9 +52,9 @@ begin
 end
 $$;
 
--- Fails the messages of locked runs whose leases are over. Attempts that have lasted as long as the processing
--- timeout get the error class ProcessingTimeout. Runs do not record when a handler began, so this counts from the
--- delivery. The caller holds the lanes of FIFO keys.
+-- Fails the messages of locked runs (message batches) whose leases are over. Attempts that have lasted as long as the
+-- processing timeout get the error class ProcessingTimeout. Runs do not record when a handler began, so this counts
+-- from the delivery. The caller has locked the FIFO keys in leat.lanes.
 create function leat_core.end_leases(channel leat.channels, now_ timestamptz, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -69,7 +69,8 @@ begin
     if overdue <> '{}' then
         runs := array(select unnest(runs) except select unnest(overdue));
         if channel.mode = 'fifo' then
-            -- Later messages of the key still have their leases while they wait for a handler. They must not overtake.
+            -- Release the later messages of the key, which are still leased while they wait for a handler, so that they
+            -- cannot overtake the one that timed out.
             perform leat_core.move_runs(now_, 'message.released', channel.id, 'leat', array(
                 select distinct later.tid
                 from leat.queue_runs r

@@ -16,16 +16,16 @@ begin
     delete from leat.queue_runs;
     delete from leat.lanes;
     delete from leat.wide_runs;
-    delete from leat.queue_floors; -- the rebuilt runs and lanes have no returned position, which invalidates the floors
+    delete from leat.queue_floors; -- these scan lower bounds rely on the column returned, which rebuilt rows lack
     by_key := array(select c.id from leat.channels c where c.key_concurrency > 0 and c.deleted_at is null);
     with placed as (
         delete from leat.unplaced
-    ), keyed as ( -- the key that all messages of a run must share; null where keys may be mixed
+    ), keyed as ( -- adds the key that all messages in a queue row must share; null: keys may be mixed
         select f.*, case when f.fifo or f.state = $DEAD or f.channel_id = any (by_key) then f.routing_key end as own_key
         from leat_core.fold(count => true) f
     ), folded as (
-        -- An island is a sequence of neighbouring messages that can share a run: of a FIFO key, or of a
-        -- priority in a standard queue. Each run comes from one island, so that the runs never overlap.
+        -- An island is a sequence of neighbouring messages that can share a run (a row of leat.queue_runs): of a FIFO
+        -- key, or of a priority in a standard queue. Each run comes from one island, so that the runs never overlap.
         select f.*, sum(b.bytes) over w - b.bytes as before,
             (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.origin is null)
                 is distinct from (lag(f.own_key) over w, lag(f.state) over w, lag(f.deliveries) over w, lag(f.delivery) over w, lag(f.due_at) over w,
@@ -42,7 +42,7 @@ begin
         from folded f
         window w as (partition by f.channel_id, case when f.fifo or f.state = $DEAD then f.routing_key end, f.rank order by f.id rows unbounded preceding)
     ), filled as (
-        -- All messages of an island have the same values, and min() returns this value.
+        -- All messages grouped into one row have the same values in these columns, so min() merely picks that value.
         insert into leat.queue_runs (channel_id, routing_key, keys, rank, fifo, state, deliveries, delivery, due_at, expires_at,
             owner, cause, died_at, first_id, ids, origins, headers)
         select n.channel_id,
@@ -56,7 +56,7 @@ begin
             case when bool_or(n.origin is not null) then array_agg(coalesce(n.origin, n.id) order by n.id) end,
             (array_agg(n.headers))[1]
         from numbered n
-        group by n.channel_id, n.own_key, n.rank, n.state = $DEAD, n.island, (n.before - n.island) / 1600, -- the same run sizes as a publish creates
+        group by n.channel_id, n.own_key, n.rank, n.state = $DEAD, n.island, (n.before - n.island) / 1600, -- put as many messages into each row as a publish would
             case when n.own_key is null then n.id / leat_core.mixed_width() end
         returning cardinality(ids) as size
     )
@@ -95,7 +95,7 @@ begin
             changed_at = excluded.changed_at, late_arrivals = true,
             admitted = case when excluded.message_id = any (c.admitted) then c.admitted else c.admitted || excluded.admitted end
         where c.state not in ('closing', excluded.state);
-    insert into leat.lanes (channel_id, routing_key, head_id, state) -- for the probes that are still dead letters
+    insert into leat.lanes (channel_id, routing_key, head_id, state) -- keys with a half-open circuit need a row so that their trial message is delivered
     select c.channel_id, c.routing_key, c.message_id, $LANE_READY
     from leat.circuits c
     where c.state = 'half_open' and not exists (select from leat.lanes l where l.channel_id = c.channel_id and l.routing_key = c.routing_key);
@@ -190,8 +190,8 @@ begin
     select s.last_value into drawn from leat.position_seq s;
     select coalesce(max(c.position), 0) into before from leat.checkpoints c;
     select coalesce(sum(cardinality(r.ids)), 0) into held from leat.queue_runs r;
-    -- An append that is open for long would make the list of included events too long. Then a
-    -- later call makes the checkpoint.
+    -- Skip the checkpoint if the log has grown too little, or if a long-open writer would make the list of included
+    -- events too long. A later call makes it then.
     if settled - before < greatest(least_growth, held / 2, 1) or drawn - settled > 100000 then
         return null;
     end if;

@@ -52,7 +52,7 @@ end
 $$;
 
 -- Returns everything that pins the log against retention, each with the oldest position that it needs. With messages,
--- the function reads all queue runs. Without, it returns only the pins that need whole partitions.
+-- the function reads all of leat.queue_runs. Without, it returns only the pins that need whole partitions.
 create function leat_core.log_pins(messages boolean default true) returns table (what text, channel text, pin bigint)
 language plpgsql set search_path = '' set jit = off as $$
 begin

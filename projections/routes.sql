@@ -27,8 +27,8 @@ declare
     words  text[] := string_to_array(key, '.');
     p      integer := 1;
     w      integer := 1;
-    many   integer; -- the last # that was reached
-    taken  integer; -- the first word that this # has not consumed
+    many   integer; -- index of the last # wildcard reached in the pattern
+    taken  integer; -- the first word of the key that the last # wildcard has not consumed
 begin
     loop
         if wanted[p] = '#' then
@@ -78,16 +78,17 @@ declare
     at_keys     text[];
     own_keys    text[];  -- the keys that copies keep
     keyed       boolean; -- some message has the header amqp-keys
-    -- The links that these messages follow. found_at has indexes of the arrays above.
+    -- The links that messages follow in this step of the search. found_at holds indexes into the frontier arrays, such
+    -- as at_indexes.
     found_at    integer[];
     found_links integer[];
-    found_ends  integer[]; -- the targets
+    found_ends  integer[]; -- the target channel of each link that is followed
     found_keys  text[]; -- the keys that the links give to copies; null: none
     -- Whether there are outgoing links of each match type. If not, the search for them is skipped.
     topics      boolean;
     headed      boolean;
     unmatched   boolean;
-    -- For topics: the same channels and keys, each pair once, and how many words each key has.
+    -- For topics: the channels and keys reached in the last step, each pair once, and how many words each key has.
     channels_   integer[];
     keys_       text[];
     lengths     integer[];

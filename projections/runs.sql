@@ -1,9 +1,9 @@
--- Messages change in three steps: lock their runs, split the runs so that they have no other
--- messages, and move the runs by an event.
+-- A run is a row of leat.queue_runs: a batch of messages in the same state. Messages change in three steps: lock their
+-- runs, split the runs so that they have no other messages, and move the runs by an event.
 
--- Splits locked runs so that the wanted messages have runs of their own, and returns these runs.
--- If wanted is null, all messages are wanted. The parts of a run never overlap, so that a message that
--- comes back is at its old place. Only dead letters of a standard queue have no order.
+-- Splits locked runs (message batches) so that the wanted messages have runs of their own, and returns these runs. If
+-- wanted is null, all messages are wanted. The parts of a run never overlap, so that a message that comes back is at
+-- its old place. Only dead letters of a standard queue have no order.
 create function leat_core.split_runs(runs tid[], wanted int8multirange) returns tid[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -49,8 +49,8 @@ begin
 end
 $$;
 
--- Splits any mixed runs among the locked runs wherever the routing key changes, and returns the resulting runs.
--- Everything that selects by key does this first: dead-lettering, filtered polls and key_concurrency.
+-- Splits locked runs (message batches) wherever the routing key changes, and returns the resulting runs. Everything
+-- that selects by key does this first: dead-lettering, filtered polls and key_concurrency.
 create function leat_core.unmix_runs(inout runs tid[])
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -76,14 +76,13 @@ begin
 end
 $$;
 
--- Appends events of one kind about all messages of locked runs, and changes the runs as
--- leat.effects says. Returns where the runs are now, and which messages they had. The caller
--- holds the lanes of FIFO keys, and this function updates the lanes. With stay, the runs do not
--- change yet, because another event about them follows at once.
+-- Appends events of one kind about all messages of locked runs (message batches), and changes the runs as leat.effects
+-- says. Returns where the runs are now, and which messages they had. The caller holds the lanes (state rows) of FIFO
+-- keys, and this function updates the lanes. With stay, the runs do not change yet, because another event about them
+-- follows at once.
 --
--- The cost depends on the number of runs, not of messages. Where ranges of ids are much fewer
--- than ids, the event has ranges. Messages in flight always have their ids there, because
--- histories and statistics find these faster.
+-- The cost depends on the number of runs, not of messages. Where ranges of ids are much fewer than ids, the event has
+-- ranges. Messages in flight always have their ids there, because histories and statistics find these faster.
 create function leat_core.move_runs(
     now_    timestamptz,
     kind    leat.event_kind,
@@ -101,11 +100,11 @@ create function leat_core.move_runs(
 language plpgsql as $$ -- runs under its callers' settings
 declare
     effect record;
-    part   record; -- the runs of one event: at most 10,000 messages
+    part   record; -- the queue rows that one event covers: at most 10,000 messages
     event  bigint;
     moved  tid[] := '{}';
-    keys   text[] := '{}'; -- routing keys of FIFO runs
-    counts integer[] := '{}'; -- how many messages of each FIFO run were in flight
+    keys   text[] := '{}'; -- the routing key of each affected FIFO queue row
+    counts integer[] := '{}'; -- how many messages of each affected FIFO queue row were in flight
     heads  bigint[] := '{}';
     dead   text[] := '{}'; -- routing keys of FIFO dead letters
 begin
@@ -140,7 +139,8 @@ begin
             array_agg(r.routing_key) filter (where r.dead) as dead
         from (
             select r.ctid as tid, r.routing_key, r.first_id, cardinality(r.ids) as size,
-                -- Dead letters are in no lane, unless this event recovers them.
+                -- Dead letters do not affect the lane (delivery state) of their FIFO key, unless this event recovers
+                -- them.
                 r.fifo and (r.state < $DEAD or effect.attempts is null) as in_lane, r.fifo and r.state = $DEAD as dead,
                 case when r.state = $IN_FLIGHT then r.delivery end as delivery,
                 case

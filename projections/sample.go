@@ -17,9 +17,9 @@ const sampleSQL = `-- projections.sample
 select count(distinct s.message_id), coalesce(min(s.message_id) filter (where not s.agrees), 0)
 from leat_core.sample_views() s`
 
-// Sample compares the newest messages of the queues with the log, and others that it picks at random. Unlike Verify, it costs the same
-// with any backlog and any log. It leaves out the messages of closed partitions, and all other read models. Only to confirm that a
-// message is missing does it read all runs.
+// Sample compares the newest messages of the queues with the log, and others that it picks at random. Unlike Verify, it
+// costs the same with any backlog and any log. It leaves out the messages of closed partitions, and all other read
+// models. Only to confirm that a message is missing does it read all of leat.queue_runs.
 func (v *Views) Sample(ctx context.Context) (s Sample, err error) {
 	if err := v.pool.QueryRow(ctx, sampleSQL).Scan(&s.Messages, &s.Different); err != nil {
 		return s, fmt.Errorf("sample queue views: %w", err)

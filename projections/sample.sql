@@ -1,17 +1,18 @@
--- Compares a sample of the queues with the log, in one snapshot and at a bounded cost. The unit is a window of neighbouring message
--- ids, whose messages share most of their events and runs. There are three windows:
+-- Compares a sample of the queues with the log, in one snapshot and at a bounded cost. The unit is a window of
+-- neighbouring message ids, whose messages share most of their events and runs (queue rows). There are three windows:
 --
 --   * the newest ids, where a fault of the engine shows first;
 --   * from a random event on, which finds messages that the views have lost;
 --   * from a random run on, which finds wrong runs even if the backlog is a tiny part of the log.
 --
--- All lie in the active partitions, because a later event of an older message could be in any partition. The sample ends with
--- the first difference.
+-- All lie in the active partitions, because a later event of an older message could be in any partition. The sample
+-- ends with the first difference.
 create function leat_core.sample_views(width integer default 500) returns table (message_id bigint, agrees boolean)
 language plpgsql stable set search_path = '' set jit = off set enable_seqscan = off set enable_bitmapscan = off
 set enable_sort = off set plan_cache_mode = force_generic_plan as $$
 declare
-    -- Not leat_core.active_from, whose value stays in a cached plan that does not read the log.
+    -- The start of the active partitions. leat_core.active_from could be stale here, because its value stays in a
+    -- cached plan that does not read the log.
     first  bigint := greatest(1, (select max(c.high) from leat.closed_partitions c), (select b.first_position from leat.log_begin b));
     last   bigint := (select e.position from leat_core.active_events() e order by e.position desc limit 1);
     place  bigint := first + floor(random() * (last - first));
@@ -21,7 +22,7 @@ declare
 begin
     perform leat_core.need_views();
     if exists (select from leat.unplaced) then
-        return; -- skip the sample while runs are unplaced, as they briefly are after a rebuild
+        return; -- skip the sample while messages wait in leat.unplaced, as just after a rebuild
     end if;
     select r.* into picked
     from leat.queue_runs r
@@ -96,7 +97,7 @@ language sql stable as $$
         select e.position, e.kind, e.at, e.due_at, e.priority, e.routing_key, e.data -> 'keys' as keys, e.message_ids, e.message_ranges
         from (select distinct c.position from candidates c where c.names) c
         cross join lateral (select * from leat_core.active_events() e where e.position = c.position offset 0) e
-    ), steps as ( -- a row for each event of each message; that of its arrival has a routing key
+    ), steps as ( -- a row per message and event; only the publish or copy row has a routing key
         select e.position as id, e.position, $DELAYED as state, 0 as attempts, coalesce((e.data ->> 'priority')::integer, e.priority, 0) as priority,
             coalesce(e.routing_key, '') as routing_key, case when e.due_at > e.at then e.due_at end as due_at, null::bigint as delivery
         from leat_core.active_events() e
@@ -129,11 +130,13 @@ language sql stable as $$
     select null, null, null, null, null, null, null where (select count(*) from candidates) = 30000
 $$;
 
--- Compares the messages of a queue with ids from low to before high: their states, priorities, routing keys, attempts, deliveries and
--- deadlines, and whether their FIFO keys have lanes. picked is a run that counts even if the log does not lead to it.
+-- Compares the messages of a queue with ids from low to before high: their states, priorities, routing keys, attempts,
+-- deliveries and deadlines, and whether their FIFO keys have rows in leat.lanes. picked is a run (message batch) that
+-- counts even if the log does not lead to it.
 --
--- No index finds a run by any but its first id. So this searches the runs that begin in the window or shortly before it. Runs can
--- overlap, so a message that is not among those may still be in an earlier one. Only then does it read all runs.
+-- No index finds a run by any but its first id. So this searches the runs that begin in the window or shortly before
+-- it. Runs can overlap, so a message that is not among those may still be in an earlier one. Only then does it read all
+-- runs.
 create function leat_core.compare_window(queue integer, is_fifo boolean, low bigint, high bigint, picked leat.queue_runs)
 returns table (message_id bigint, agrees boolean)
 language plpgsql stable as $$ -- runs under its callers' settings
@@ -209,7 +212,7 @@ begin
 end
 $$;
 
--- Returns the runs of a queue that may have ids from low to before high. It reads all runs.
+-- Returns the runs (message batches) of a queue that may have ids in [low, high). It scans all of leat.queue_runs.
 create function leat_core.runs_across(queue integer, low bigint, high bigint) returns setof leat.queue_runs
 language sql stable set enable_seqscan = on as $$
     select r.* from leat.queue_runs r where r.channel_id = queue and r.first_id < high and r.ids[cardinality(r.ids)] >= low

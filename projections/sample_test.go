@@ -41,8 +41,8 @@ func TestSample(t *testing.T) {
 		`delete from leat.queue_runs where state = 2`,
 		`delete from leat.queue_runs where state = 3`,
 		`delete from leat.lanes where routing_key = 'e'`,
-		`insert into leat.queue_runs select * from public.before where routing_key = 'a'`, // an acked message is back
-		`insert into leat.queue_runs select * from public.before where routing_key = 'e'`, // a waiting one is there twice
+		`insert into leat.queue_runs select * from public.before where routing_key = 'a'`, // corruption: an acked message is back in the queue
+		`insert into leat.queue_runs select * from public.before where routing_key = 'e'`, // corruption: a waiting message is in the queue twice
 		`update leat.queue_runs set deliveries = 3 where state = 2`,
 		`update leat.queue_runs set state = 0 where state = 3`,
 		`update leat.queue_runs set due_at = now() + interval '1 day' where state = 2`,
@@ -51,7 +51,8 @@ func TestSample(t *testing.T) {
 		require.False(t, agrees(damage, `leat_core.sample_views()`), damage)
 	}
 
-	// Events long after their messages, and a run that begins far before the window, behind others.
+	// The sample reports no false difference for events that come long after their messages, or for a queue row that
+	// begins far before the sampled IDs, with other rows in between.
 	require.True(t, agrees(`
 		select setval('leat.position_seq', nextval('leat.position_seq') + 20000);
 		select leat.ack('s', array(select receipt from leat.poll('s', 2)))`,
@@ -64,7 +65,7 @@ func TestSample(t *testing.T) {
 		`leat_core.compare_window((select id from leat.channels where name = 's'), false, 30000, 30500, null)`))
 }
 
-// The sample reads as much in a backlog of ten times the size.
+// Sampling reads no more data when the backlog is ten times as large.
 func TestSampleIsBounded(t *testing.T) {
 	pool := dbtest.NewYoung(t)
 	exec(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)

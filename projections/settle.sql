@@ -46,7 +46,7 @@ begin
         done := set_config('lock_timeout', '100ms', true);
     end if;
     if not fifo and cardinality(message_ids) = 1 then
-        -- If the message is a whole run, simple statements are enough.
+        -- If the message has a queue row to itself, simple statements are enough.
         delete from leat.queue_runs r
         where r.delivery = ack_many.deliveries[1] and r.state = $IN_FLIGHT and r.channel_id = channels[1] and not r.fifo and r.ids = message_ids
           and coalesce(r.due_at > clock_timestamp(), false); -- coalesce keeps the planner off the index runs_due
@@ -58,24 +58,24 @@ begin
         end if;
     end if;
     if fifo then
-        -- need_views comes first for two reasons. It locks leat.views_alive before the other
-        -- views, as leat_core.lose_views does: another order could end in a deadlock. And if the
-        -- views come back only after lock_lanes, the runs would be settled without the locks of
-        -- their lanes.
+        -- need_views comes first for two reasons. It locks leat.views_alive before the other views, as
+        -- leat_core.lose_views does: another order could end in a deadlock. And if the views come back only after
+        -- lock_lanes, messages would be settled without the locks of their FIFO keys.
         perform leat_core.need_views();
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
 
-    -- Consumers mostly ack in delivery order. That covers whole runs, which this statement deletes, and perhaps a
-    -- prefix of one more run, which the next statement cuts off.
-    with known as materialized ( -- comes first, so that leat.views_alive is locked first
+    -- Consumers mostly ack in delivery order. That covers whole runs (message batches), which this statement deletes,
+    -- and perhaps a prefix of one more run, which the next statement cuts off.
+    with known as materialized ( -- this CTE comes first, so that leat.views_alive is locked before the other tables
         select exists (select from leat.views_alive) as alive
     ), deleted as (
         delete from leat.queue_runs r
         using leat_core.ack_groups(channels, ack_many.deliveries, starts, message_ids) a
         where r.delivery = any (ack_many.deliveries) and r.state = $IN_FLIGHT and coalesce(r.due_at > clock_timestamp(), false)
           and r.delivery = a.delivery and r.channel_id = a.channel
-          -- The runs of FIFO keys interleave. For the others, comparing a slice is cheaper.
+          -- Check that all ids of the row are acked. The ids of different FIFO keys interleave, so they need a
+          -- containment test. In standard queues, comparing a slice is cheaper.
           and (r.ids = a.ids[width_bucket(r.first_id, a.ids):width_bucket(r.first_id, a.ids) + cardinality(r.ids) - 1] or r.fifo and r.ids <@ a.ids)
         returning a.start, a.upto, r.ids, r.fifo, r.channel_id, r.routing_key
     )
@@ -100,7 +100,7 @@ begin
                   and o.first_id <= message_ids[a.upto] and o.ids[cardinality(o.ids)] > message_ids[a.upto]
                 offset 0
             ) p
-            -- After a wait for its lock, the run may have changed.
+            -- Check the row again, because it may have changed while this statement waited for its lock.
             where r.ctid = p.tid and r.ids[:p.size] = p.ids and cardinality(r.ids) > p.size and coalesce(r.state = $IN_FLIGHT and r.delivery = a.delivery, false)
             returning p.size, array(select generate_series(a.upto - p.size + 1, a.upto)) as places, r.fifo, r.channel_id, r.routing_key
         loop
@@ -143,10 +143,10 @@ begin
 end
 $$;
 
--- The slow path of leat_core.ack_many, for messages that are not whole runs or not in flight. Removes the messages from
--- their runs, and appends the events for all settled messages, including those of the fast path, whose indexes in
--- message_ids are in settled. Returns the statuses, the ids of all settled messages, and the FIFO keys of those that it
--- removed itself.
+-- The slow path of leat_core.ack_many, for messages that are only part of a run (message batch) or not in flight.
+-- Removes the messages from their runs, and appends the events for all settled messages, including those of the fast
+-- path, whose indexes in message_ids are in settled. Returns the statuses, the ids of all settled messages, and the
+-- FIFO keys of those that it removed itself.
 create function leat_core.ack_rest(
     channels    integer[],
     actors      text[],
@@ -224,12 +224,12 @@ begin
 end
 $$;
 
--- Locks the runs that have messages in flight under these receipts. Later statements see these
--- runs as the last holders of the locks left them, and no other transaction changes the runs.
+-- Locks the runs (message batches) that have messages in flight under these receipts. Later statements see these runs
+-- as the last holders of the locks left them, and no other transaction changes the runs.
 create function leat_core.lock_receipts(channels integer[], deliveries bigint[], message_ids bigint[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    many   boolean := cardinality(message_ids) > 100; -- for many messages, it is cheaper to lock all runs of the deliveries
+    many   boolean := cardinality(message_ids) > 100; -- for many messages, it is cheaper to lock all rows of the deliveries
     locked tid[];
 begin
     loop
@@ -240,8 +240,8 @@ begin
               and (many or r.ids && message_ids)
             order by r.delivery, r.first_id
             for update);
-        -- While the statement waited for a lock, another transaction may have put the messages
-        -- into other runs.
+        -- While the statement waited for a lock, another transaction may have put the messages into other rows of
+        -- leat.queue_runs.
         exit when not exists (
             select from leat.queue_runs r
             where r.delivery = any (lock_receipts.deliveries) and r.state = $IN_FLIGHT and r.channel_id = any (channels)
@@ -250,9 +250,9 @@ begin
 end
 $$;
 
--- Locks messages in flight under these receipts, and splits their runs so that they have no other
--- messages. Returns these runs, and a status for each message: 0 locked, 1 not in flight under
--- this receipt. leat_core.receipt_outcome tells what became of such a message.
+-- Locks messages in flight under these receipts, and splits their runs (message batches) so that they have no other
+-- messages. Returns these runs, and a status for each message: 0 locked, 1 not in flight under this receipt.
+-- leat_core.receipt_outcome tells what became of such a message.
 create function leat_core.hold_receipts(
     now_        timestamptz,
     queue       integer,
@@ -270,7 +270,7 @@ begin
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
     perform leat_core.lock_receipts(array[queue], deliveries, message_ids);
-    -- For a join, the planner would compare each run with each message. With "is true", it hashes the messages.
+    -- For a join, the planner would compare each queue row with each message. With "is true", it hashes the messages.
     select coalesce(array_agg(distinct r.ctid), '{}') as runs, range_agg(int8range(i.id, i.id, '[]')) as ids,
         array_agg(r.delivery) as deliveries, array_agg(i.id) as message_ids
     into found_

@@ -19,7 +19,7 @@ type sizeChecks struct {
 	mu  sync.Mutex
 	all time.Time // when all queues were last recounted
 	// Channel changes up to position done need no further recount. done advances to seen after a recount that started
-	// once the log had settled up to drawn.
+	// after all transactions writing positions up to drawn had ended.
 	done, seen, drawn eventstore.Position
 }
 

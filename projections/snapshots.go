@@ -27,7 +27,7 @@ type snapshotLag struct{ settled, last eventstore.Position }
 func (v *Views) Snapshot(ctx context.Context, limit time.Duration) error {
 	var lag snapshotLag
 	err := v.pool.QueryRow(ctx, snapshotLagSQL).Scan(&lag.settled, &lag.last)
-	if idle := v.idleAt.Load(); idle != nil && *idle == lag { // nothing has changed, so avoid rereading the last span
+	if idle := v.idleAt.Load(); idle != nil && *idle == lag { // nothing has changed, so do not reread the events since the last snapshot
 		return nil
 	}
 	more := true

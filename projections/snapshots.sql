@@ -5,8 +5,9 @@
 -- log and an old one, and it stores only what has changed. This file writes snapshots, snapshots_replay.sql and
 -- snapshots_read.sql read them, and snapshots_verify.sql checks them.
 
--- Takes the next snapshot and returns its position, or null if none is due. One is due after a span of the given weight,
--- at the end of each partition, and at upto, which is also the last position that the function considers.
+-- Takes the next snapshot and returns its position, or null if none is due. One is due after a stretch of the log whose
+-- replay cost reaches weight, at the end of each partition, and at upto, which is also the last position that the
+-- function considers.
 create function leat_core.take_snapshot(upto bigint default null, weight integer default 32768) returns bigint
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -19,7 +20,8 @@ begin
     perform from only leat.events; -- this lock keeps retention from replacing a partition
     base := leat_core.snapshot_before(null);
     base.position := coalesce(base.position, 0);
-    -- Retention may have overtaken the snapshots, or a user has deleted the last ones.
+    -- Remove unusable snapshot data after base. It is left over if retention has overtaken the snapshots, or a user has
+    -- deleted the last ones.
     if greatest((select max(s.position) from leat.snapshots s), (select max(c.since) from leat.snapshot_chunks c)) > base.position then
         perform leat_core.drop_snapshots(base.position + 1);
     end if;
@@ -31,15 +33,17 @@ begin
     taken := leat_core.snapshot_lists(taken.position);
     taken.known_from := coalesce(base.known_from, (select b.event from leat.log_begin b), 0);
     taken.earliest := span.earliest;
-    -- A longer span has more messages that come and go within it, and those take no space.
+    -- Take snapshots further apart if they are large: messages that arrive and leave between two snapshots take no
+    -- space.
     taken.stretch := least(3, greatest(0, coalesce(base.stretch, 0) + case when span.share > 0.05 then 1 else -1 end));
     insert into leat.snapshots select taken.*;
     return taken.position;
 end
 $$;
 
--- Returns the end of the span that begins after a position, or null if the log has not settled that far. The weight of
--- a span is what it costs to replay: 1 for each position from its first event on, and 1 for each message that an event names.
+-- Returns the end of the span (log range between two snapshots) that begins after a position, or null if the log is not
+-- yet complete that far. The weight of a span is what it costs to replay: 1 for each position from its first event on,
+-- and 1 for each message that an event names.
 create function leat_core.span_end(after bigint, upto bigint, weight integer) returns bigint
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -79,13 +83,14 @@ begin
             order by s.position
             limit 1
         $q$, case when first is null then '{}' else array[int8range(first, least(last, settled) + 1)] end, weight) w (position bigint)),
-        -- A long range without events ends a span too, so that the distance to the last snapshot shows whether one is due.
+        -- A long range without events triggers a snapshot too, so that the distance to the last snapshot shows whether
+        -- one is due.
         case when last <= settled or settled - after >= 2::bigint * weight then least(last, settled) end);
 end
 $$;
 
--- Summarizes a span by channel: the earliest time of its events, and a low estimate of their size. If they are all
--- publishes without a delay, published lists their positions.
+-- Summarizes a span (log range between two snapshots) by channel: the earliest time of its events, and a low estimate
+-- of their size. If they are all publishes without a delay, published lists their positions.
 create function leat_core.survey_span(after bigint, upto bigint) returns table (channel_id integer, earliest timestamptz, bytes bigint, published bigint[])
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off as $$
     select min(s.channel_id), min(s.earliest), sum(s.bytes)::bigint, case when count(*) = 1 then min(s.published) end
@@ -99,7 +104,7 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
     group by s.channel_id
 $$;
 
--- Returns the messages that a span has added, changed or removed, as leat_core.replay does.
+-- Returns the messages that the events in a range of the log have added, changed or removed, as leat_core.replay does.
 create function leat_core.span_changes(after bigint, upto bigint, channels integer[] default null) returns setof leat.snapshot_message
 language sql stable as $$ -- runs under its callers' settings
     with deleted as materialized (
@@ -111,8 +116,8 @@ language sql stable as $$ -- runs under its callers' settings
     from leat_core.replay(after, after, array(table deleted)) r
 $$;
 
--- Stores the changes of a span. Returns its earliest event time, and the bytes written as a fraction of the span's
--- size.
+-- Stores the changes of a span (log range between two snapshots). Returns its earliest event time, and the bytes
+-- written as a fraction of the span's size.
 create function leat_core.write_chunks(after bigint, upto bigint, out earliest timestamptz, out share numeric)
 language plpgsql set search_path = '' set work_mem = '8MB' set enable_seqscan = off set enable_sort = off as $$
 declare
@@ -136,7 +141,7 @@ begin
         from (select x.chunk, array_agg(x.id order by x.id) as ids from changes x where x.chunk is not null group by x.chunk) e
         where c.ctid = e.chunk
         returning c.ctid as tid
-    ), grouped as ( -- a chunk's messages use the same optional arrays, and their ids are close enough to store as gaps
+    ), grouped as ( -- group messages that use the same optional arrays and have ids close enough for deltas
         select x.channel_id, x.state, array_agg(x.id) as ids,
             array_agg(x.id - x.origin) filter (where x.origin is not null) as origins,
             array_agg(x.copied) filter (where x.origin is not null) as copied,
@@ -220,7 +225,7 @@ $$;
 -- Removes at most page rows of each table that only describe moments before the log begins. Returns whether there may be more.
 create function leat_core.prune_snapshots(page integer) returns boolean
 language sql set search_path = '' as $$
-    with first as materialized ( -- until this snapshot exists, the earlier ones are needed to compute it
+    with first as materialized ( -- the snapshot at the start of the log; until it exists, the earlier ones are needed
         select s.position from leat.snapshots s, leat.log_begin b where s.position = b.first_position - 1
     ), snapshots as (
         delete from leat.snapshots s

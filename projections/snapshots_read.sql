@@ -19,7 +19,8 @@ end
 $$;
 
 -- Counts the messages that some queues held at a position, in groups that share a state. id is the lowest of a group.
--- Most of a backlog is in chunks that nothing has changed, and these are not unpacked.
+-- Most of a backlog is in snapshot chunks (packed rows of messages) that nothing has changed, and these are not
+-- unpacked.
 create function leat_core.counts_at(upto bigint, queues integer[])
 returns table (channel_id integer, state smallint, due_at timestamptz, attempts integer, delivery bigint, id bigint, messages bigint)
 language plpgsql stable set search_path = '' set work_mem = '4MB' set enable_seqscan = off set enable_bitmapscan = off as $$
@@ -53,7 +54,8 @@ begin
 end
 $$;
 
--- Returns the states whose messages may be shown in a state: a delayed message is ready once it is due.
+-- Returns the stored states that may be displayed as the given state: a delayed message is shown as ready once it is
+-- due.
 create function leat_core.states_shown_as(shown smallint) returns smallint[]
 language sql immutable as $$
     select case when shown is null then '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}' when shown = $READY then '{$READY,$DELAYED}' else array[shown] end
@@ -214,8 +216,9 @@ begin
 end
 $$;
 
--- Returns the position of the last event up to a position that is not later than a time, or null. Times are only roughly
--- in the order of positions, so this searches backwards, but skips the spans that have only later events.
+-- Returns the position of the last event up to a position that is not later than a time, or null. Times are only
+-- roughly in the order of positions, so this searches backwards, but skips the ranges between snapshots that have only
+-- later events.
 create function leat_core.position_until(upto bigint, moment timestamptz) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare

@@ -7,7 +7,7 @@ language sql stable set search_path = '' set enable_seqscan = off as $$
     where not exists (select from leat.log_begin b where s.position < b.first_position - 1 and s.known_from <> b.event)
 $$;
 
--- Returns the messages of a chunk.
+-- Unpacks a row of leat.snapshot_chunks into one row per message.
 create function leat_core.unpack(c leat.snapshot_chunks) returns table (
     id bigint, origin bigint, copied bigint, changed bigint, delivered bigint, recovered bigint, due_at timestamptz, attempts integer,
     priority smallint, until bigint)
@@ -18,7 +18,8 @@ language sql immutable as $$
         with ordinality u (skip, origin, copied, changed, delivered, recovered, due_at, attempts, priority, until, n)
 $$;
 
--- Returns the chunks of a queue that a snapshot uses, and that may have some ids. The conditions are those of the index.
+-- Returns the chunks (packed rows of messages) of a queue that belong to a snapshot and may contain ids in the given
+-- range. The conditions match the index.
 create function leat_core.chunks_at(snapshot bigint, queue integer, ids int8range) returns table (tid tid, state smallint, first_id bigint, skips integer[])
 language sql stable as $$ -- runs under its callers' settings
     select c.ctid, c.state, c.first_id, c.skips
@@ -38,7 +39,7 @@ language sql stable as $$ -- runs under its callers' settings
             e.priority, e.kind = 'message.dead_lettered' and e.data ->> 'reason' = 'expired', e.message_ids, e.message_ranges, e.origin_ids
         from leat.events e
         where e.position >= $1 and e.position < $2 and e.stream_offset is null and ($3 is null or e.channel_id = any ($3)) and $q$
-        || case when upper(ids) <= after + 1 then 'e.message_ids is not null' -- in this case the index events_batches covers all relevant events
+        || case when upper(ids) <= after + 1 then 'e.message_ids is not null' -- all wanted ids predate the range, so the index events_batches has all their events
             else format($q$(e.message_ids is not null or e.kind = 'message.published' and e.position < %s)$q$, coalesce(upper(ids), 9223372036854775807)) end,
         leat_core.parts(after, upto), channels)
         e (position bigint, channel_id integer, kind leat.event_kind, due_at timestamptz, priority smallint, died_of_age boolean,

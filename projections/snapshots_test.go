@@ -58,7 +58,7 @@ func TestSnapshotsAreVerifiedAndRepaired(t *testing.T) {
 	exec(t, pool, `select leat_core.fence();
 		select leat_core.expire_runs(c, clock_timestamp(), array(select ctid from leat.queue_runs r where r.channel_id = c.id))
 		from leat.channels c where c.name = 'q'`)
-	// This one lies between the two events that turn an expired message into a dead letter.
+	// This snapshot lies between the two events that turn an expired message into a dead letter.
 	second := snapshotAt(t, pool, `select position from leat.events where kind = 'message.expired'`)
 	third := snapshotAt(t, pool, lastPosition)
 	exec(t, pool, `select leat_core.checkpoint(0)`)
@@ -123,7 +123,8 @@ func TestSnapshotsFollowRetention(t *testing.T) {
 	exec(t, pool, ack+`; select leat.close_circuit('f', 'closed later')`)
 	require.NoError(t, views.Snapshot(ctx, 0))
 	last := snapshotAt(t, pool, lastPosition)
-	// A backfill would keep retention from locking the log, so it has to wait during the swap.
+	// Backfilling snapshots would keep retention from locking the log, so it has to wait while retention replaces
+	// partitions.
 	exec(t, pool, `create function public.need_pause() returns trigger language plpgsql as $$
 		begin
 			if not exists (select from pg_locks where pid = pg_backend_pid() and locktype = 'advisory' and classid = leat_core.lock_class('snapshots')) then
@@ -143,8 +144,9 @@ func TestSnapshotsFollowRetention(t *testing.T) {
 	require.Equal(t, []string{"open"}, texts(t, pool, `select routing_key from leat_core.fold_circuits($1, null, leat_core.lists_before($1))`, last))
 	require.Empty(t, differences(t, views, false))
 
-	// A message that the log has no trace of must have left its queue. The repair starts again from the kept events,
-	// as for a log that an earlier release has written, and so knows the queue only from the drop on.
+	// Forge a snapshot in which a message is still queued although the log has no trace of it. The repair starts again
+	// from the retained events, as for a log from an earlier release, and so knows the queue only from the time when
+	// retention dropped the others.
 	exec(t, pool, `insert into leat.snapshot_chunks select 5, 9223372036854775807, 5, 5, id, 0, '{0}' from leat.channels where name = 'q'`)
 	require.Contains(t, string(differences(t, views, false)[0].View), `"snapshot": `+first)
 	_, err = views.Rebuild(ctx, 0)

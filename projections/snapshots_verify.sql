@@ -1,5 +1,6 @@
 -- Compares the snapshots with the log, oldest first, and returns the differences of the first wrong one: the later ones
--- are built on it. Each is computed again from the previous one, so the memory that this takes is that of a span.
+-- are built on it. Each is computed again from the previous one, so only the changes between two snapshots have to fit
+-- in memory.
 create function leat_core.verify_snapshots() returns table (snapshot bigint, message_id bigint, channel_id integer, log jsonb, view jsonb)
 language plpgsql stable set search_path = '' set work_mem = '4MB' as $$
 #variable_conflict use_column
@@ -8,9 +9,9 @@ declare
     step     record;
 begin
     if exists (select from leat.log_gaps) or (leat_core.snapshot_before(null)).position is null and exists (select from leat.snapshots) then
-        return; -- queries do not use the snapshots then, and leat_core.verify_views reports the gap
+        return; -- queries ignore snapshots if the log has a gap, which leat_core.verify_views reports
     end if;
-    return query -- queries rely on these columns without unpacking the chunk
+    return query -- check the id range and count of each chunk, which queries trust without unpacking it
     select c.since, c.first_id, c.channel_id, jsonb_build_object('first', m.first, 'last', m.last, 'messages', m.size),
         jsonb_build_object('first', c.first_id, 'last', c.last_id, 'messages', cardinality(c.skips))
     from leat.snapshot_chunks c, lateral (select min(m.id), max(m.id), count(*), count(m.id) from leat_core.unpack(c) m) m (first, last, size, ids)
@@ -71,8 +72,8 @@ language sql stable as $$
         'delivered', m.delivered, 'recovered', m.recovered, 'until', nullif(m.until, 9223372036854775807))) end
 $$;
 
--- Compares a span's changes with the stored messages whose validity begins or ends at its snapshot. ended is the number
--- whose validity ends there.
+-- Compares the changes in the log between two snapshots with the stored messages whose validity begins or ends at the
+-- later one. ended is the number whose validity ends there.
 create function leat_core.verify_span(after bigint, upto bigint, ended numeric) returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '4MB' as $$
     with changes as materialized (
@@ -95,15 +96,15 @@ language sql stable set search_path = '' set work_mem = '4MB' as $$
     select x.id, x.channel_id, jsonb_build_object('until', upto), jsonb_build_object('until', nullif(x.until, 9223372036854775807))
     from changes x
     where x.until <> upto
-    union all -- this reads all chunks, but only if the count has shown a difference
+    union all -- messages wrongly marked as ended; this full scan runs only if the counts differ
     select m.id, c.channel_id, '{"until": null}', jsonb_build_object('until', upto)
     from leat.snapshot_chunks c, leat_core.unpack(c) m
     where ended > (select count(*) from changes x where x.until = upto) and m.until = upto
       and not exists (select from changes x where x.id = m.id and x.chunk = c.ctid)
 $$;
 
--- Checks the snapshot at which the log begins. Its span is gone, but retention has kept all events of some messages. The
--- others must have left their queues since.
+-- Checks the snapshot at which the log begins. The part of the log that it was computed from is gone, but retention has
+-- kept all events of some messages. The others must have left their queues since.
 create function leat_core.verify_first_snapshot(first leat.snapshots) returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
     with living as materialized (

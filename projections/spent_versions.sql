@@ -1,4 +1,5 @@
--- The read model of eventstore/spent_versions.sql.
+-- The read model of spent versions: key versions that an erasure or restore removed, and that must not be reused. See
+-- eventstore/spent_versions.sql.
 
 -- Returns a key's spent versions: those that an erasure or restore removed, and that must not be reused.
 create function leat_core.spent_of(channel integer, key text) returns setof leat.spent_versions

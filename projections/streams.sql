@@ -21,7 +21,7 @@ language sql stable set search_path = '' set jit = off as $$
         cross join lateral jsonb_each(e.data -> 'streams') s
         where e.position <= upto
         group by s.key
-    ), dropped_epochs as materialized ( -- storage format 1 kept the epochs here
+    ), dropped_epochs as materialized ( -- storage format 1 kept the stream epochs in the log.dropped event
         select k.channel_id, jsonb_object_agg(k.epoch, k.began) as epochs
         from jsonb_to_recordset((select s.data -> 'epochs' from leat_core.dropped_state() s)) k (channel_id integer, epoch bigint, began bigint)
         group by k.channel_id
@@ -79,7 +79,7 @@ language sql stable set search_path = '' as $$
         select e.channel_id, e.data ->> 'point' as name, e.kind, e.position, e.at, e.data
         from leat_core.rare_log('{point.created,point.committed,point.reset,point.altered,point.deleted}', 0, upto) e
         join leat.channels c on c.id = e.channel_id and c.deleted_at is null
-        union all -- the state before the log begins, as events with the same effect
+        union all -- synthetic events that recreate the state from before the start of the retained log
         select b.channel_id, b.name, 'point.created', 0, b.created_at, jsonb_build_object('partitions', b.partitions, 'paused', b.paused,
             'failures', coalesce(b.failures, '{}'), 'match', b.match)
         from before b
@@ -102,7 +102,7 @@ language sql stable set search_path = '' as $$
         from told t
         where t.kind in ('point.created', 'point.reset')
         order by t.channel_id, t.name, t.position desc
-    ), renewed as ( -- the events that begin a generation
+    ), renewed as ( -- the last creation, reset, filter change or skip, which starts a new point generation
         select t.channel_id, t.name, max(t.position) as position
         from told t
         where t.kind in ('point.created', 'point.reset') or t.data ? 'match' or t.data ->> 'outcome' = 'skipped'

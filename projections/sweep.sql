@@ -53,7 +53,8 @@ begin
     more := more or n >= 10 * page;
 
     channels := array(select distinct c from unnest(channels) c order by 1);
-    -- The end of a delay has no event. A broker that misses the wake-up searches its queues only when the log has moved.
+    -- Advance the log position, although the end of a delay has no event: a broker that misses the wake-up checks its
+    -- queues only when that position has moved.
     if channels <> '{}' then
         perform leat_core.fence();
         perform nextval('leat.position_seq');
@@ -80,12 +81,12 @@ begin
         (select r.expires_at from leat.queue_runs r
          where r.expires_at is not null and r.state <= $DELAYED and r.expires_at between low and high order by r.expires_at limit 1),
         (select c.probe_at from leat.circuits c where c.state = 'open' and c.probe_at is not null order by c.probe_at limit 1),
-        -- A circuit has work left, which may have to wait for its lane or its append lock.
+        -- A circuit has work left, which may have to wait for the row lock or the append lock of its FIFO key.
         (select retry_at from leat.circuits c where c.state = 'closing' or c.late_arrivals limit 1));
 end
 $$;
 
--- Handles a page each of the delays, lanes, leases, times to live and circuits that are due.
+-- Handles a page each of the delays, lanes (FIFO keys), leases, times to live and circuits that are due.
 create function leat_core.sweep_due(now_ timestamptz, low timestamptz, page integer, out channels integer[], out more boolean)
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -143,23 +144,23 @@ begin
 end
 $$;
 
--- Ends leases that are over, which counts as a failed attempt. Removes waiting messages after
--- their time to live. fifo chooses between FIFO queues and standard queues. If one page had both,
--- FIFO runs whose lanes other transactions hold could fill the page, and standard runs would
--- wait. n counts the runs, and changed has their channels.
+-- Ends leases that are over, which counts as a failed attempt. Removes waiting messages after their time to live. fifo
+-- chooses between FIFO queues and standard queues. If one page had both, FIFO runs (message batches) whose keys other
+-- transactions have locked could fill the page, and standard runs would wait. n counts the runs, and changed has their
+-- channels.
 create function leat_core.sweep_runs(now_ timestamptz, low timestamptz, page integer, fifo boolean, out n integer, out changed integer[])
 language plpgsql as $$ -- runs under its callers' settings
 declare
     due     record;
     shut    integer[];
-    lanes   record; -- channels and keys whose lanes are locked here
+    lanes   record; -- the channels and FIFO keys that this function has locked in leat.lanes
     over    record;
     channel leat.channels;
 begin
     n := 0;
     changed := '{}';
-    -- This function locks runs before lanes, against the usual order. So it only tries to get the
-    -- lanes. Then a transaction that holds a lane does not wait long for its runs.
+    -- This function locks runs (message batches) before lanes (FIFO keys), against the usual order. So it only tries to
+    -- get the lanes. Then a transaction that holds a lane does not wait long for its runs.
     with leased as materialized (
         select r.ctid as tid, r.channel_id, r.routing_key
         from leat.queue_runs r
@@ -219,10 +220,9 @@ begin
 end
 $$;
 
--- Returns the queues whose channel for dead letters is about to be deleted. The transaction that
--- deletes the channel may wait for runs of these queues. So no transaction that holds such a run
--- may wait for the deletion. The channels of the other queues stay until the end of the
--- transaction.
+-- Returns the queues whose channel for dead letters is about to be deleted. The transaction that deletes the channel
+-- may wait for rows of these queues. So no transaction that holds such a row may wait for the deletion. The channels of
+-- the other queues stay until the end of the transaction.
 create function leat_core.queues_losing_target(queues integer[]) returns integer[]
 language sql volatile as $$ -- runs under its callers' settings
     select coalesce(array_agg(c.id), '{}')

@@ -1,4 +1,5 @@
--- Compares the lanes of FIFO queues with their runs: a key without its lane would never be delivered.
+-- Compares leat.lanes, the per-key state of FIFO queues, with the queued messages: a key without its row there would
+-- never be delivered.
 create function leat_core.verify_lanes() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' as $$
     select 0::bigint, channel_id,

@@ -21,15 +21,15 @@ language plpgsql as $$ -- runs under its callers' settings
 declare
     size   integer := cardinality(keys);
     slots  integer[];    -- each message's slot: the index of the first message with the same key
-    heads  bigint[];     -- by slot: the key's current version
-    tops   bigint[];     -- by slot: the highest spent version; null if the stream has none
-    blanks bigint[];     -- by slot: a version at which the key has no message, so that an expected version of 0 also matches
-    shifts numeric[];    -- by slot: how far the client's numbering lags because of skipped versions
+    heads  bigint[];     -- the current version of each distinct key, indexed by slot
+    tops   bigint[];     -- per key: the highest erased or undone version; null if the stream has none
+    blanks bigint[];     -- per key: a version at which it has no message, so that expecting 0 also matches
+    shifts numeric[];    -- per key: how far the client's numbering lags because of skipped versions
     before bigint[];     -- for each message: its key's previous version
     slot   integer;
     spent  boolean;
     low    integer := 1; -- the first message of the request
-    wanted numeric[];    -- by slot: the next expected version, carried past duplicates
+    wanted numeric[];    -- per key: the next expected version, carried past duplicates
     failed integer;
     other  record;
     undone bigint[];     -- the new messages of refused requests
@@ -84,7 +84,8 @@ begin
             limit 1;
             failed := case when found then 0 end;
         end if;
-        -- leat_core.refuse_requests also refuses a request that repeats a refused message.
+        -- A request also fails if it contains a duplicate of a rejected message, because leat_core.refuse_requests will
+        -- reject it.
         if failed is not null or ids[low:high] && undone then
             statuses := coalesce(statuses, leat_core.statuses(size));
             notes := coalesce(notes, array_fill(null::text, array[size]));
@@ -123,7 +124,8 @@ begin
 end
 $$;
 
--- Indexes a parcel of copies, whose event gets the position event, and returns their versions.
+-- Adds a batch of message copies to the version index, and returns their versions. event is the position that their
+-- event gets.
 create function leat_core.index_copies(p leat.parcel, event bigint, out versions bigint[])
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -231,7 +233,7 @@ begin
         select max(t.version), null, null, null, null, s.id, t.routing_key
         from (
             select j.routing_key, j.version from joined j where j.stream_offset < s.first_offset and j.version is not null
-            union all -- see leat_core.forget_versions
+            union all -- tombstones of erased versions, recorded by leat_core.forget_versions
             select e.routing_key collate "C", (e.data ->> 'erasedVersion')::bigint
             from leat_core.rare_log('{stream.indexed}', channels => array[s.id]) e
             where e.routing_key is not null

@@ -102,7 +102,7 @@ const (
 	wrongStreamsSQL = `-- projections.wrongStreams
 select count(*)
 from leat_core.verify_streams()`
-	// The locks exclude publishes to streams and commits of points.
+	// These locks block publishes to streams, and offset commits of replication points.
 	lockStreamsSQL = `-- projections.lockStreams
 lock table leat.points, leat.point_cursors, leat.streams, leat.stream_heads, leat.stream_keys, leat.epochs, leat.republishes in share row exclusive mode`
 	clearStreamsSQL = `-- projections.clearStreams

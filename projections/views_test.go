@@ -136,9 +136,9 @@ func TestG2PublishWhileViewsAreLost(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, open.Commit(ctx))
 
-	// The next message of the key comes after the message that is not placed yet.
+	// The key's next message must queue behind the earlier one that still waits in leat.unplaced.
 	exec(t, pool, `select leat.publish('f', 'later', 'other')`)
-	exec(t, pool, `select leat.sweep(null)`) // places both messages
+	exec(t, pool, `select leat.sweep(null)`) // moves both messages from leat.unplaced into the queue
 	require.Empty(t, differences(t, views, false))
 	rows, err := pool.Query(ctx, `select convert_from(payload, 'UTF8') from leat.poll('f', routing_keys => '{other}')`)
 	require.NoError(t, err)

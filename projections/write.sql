@@ -43,12 +43,12 @@ create function leat_core.write_messages(
     expected      bigint[] default null,  -- the version that the message's key must have
     unchanged     jsonb[] default null,   -- on a request's first message: expected versions by key
     oversized     boolean default false,  -- a request may be larger than a queue's limit
-    separately    boolean default false,  -- a full queue refuses only its own copy, and is named in the notes
+    separately    boolean default false,  -- a full queue rejects only its own copy of a message; the result's notes field names that queue
     sole          integer default null,   -- the target of all messages, in place of the route arrays
-    drained       bigint default null,    -- the id that the broker's claims have reached; null: no consumer waits
+    drained       bigint default null,    -- the message id that polls of this broker have reached; null: no consumer waits
     consumer      text default null,
     lease         interval default null,  -- null: the queue's lease
-    latest_cause  bigint default null,    -- the greatest cause in extras; null: unknown
+    latest_cause  bigint default null,    -- the highest causedBy id in extras; null: unknown
     extras        jsonb[] default null    -- further data of the events: causedBy, in ascending order, and what a message corrects
 ) returns leat.written
 language plpgsql
@@ -59,7 +59,8 @@ set enable_seqscan = off
 set enable_bitmapscan = off as $$
 #variable_conflict use_variable
 declare
-    -- Brokers of earlier releases pass these two by name, and have to reach leat_core.fence to get a retryable error.
+    -- The parameters sole and drained keep their old names, because brokers of earlier releases pass them by name.
+    -- Their calls must get as far as leat_core.fence, which raises a retryable error.
     single_target alias for sole;
     claimed_upto  alias for drained;
 
@@ -69,15 +70,15 @@ declare
     views_lost  boolean;             -- the queue views are lost or being rebuilt
     entry       leat.channels;
     target      leat.channels;       -- the single target, or else the channel published to
-    r           leat.routing;        -- unset if all messages go to target, which then needs no locks
+    r           leat.routing;        -- the routes; unset if all messages go to one target that needs no locks
     ids         bigint[];
     statuses    leat.write_status[]; -- null: all messages are stored
     offsets     bigint[];
     data        jsonb[];
-    arrival_ids bigint[];            -- the id of each arrival
-    one_parcel  boolean;             -- the messages arrive only in target, as one parcel
+    arrival_ids bigint[];            -- the id of each message or copy in its destination channel
+    one_parcel  boolean;             -- all messages go only to the target channel, as a single batch
     parcels     leat.parcel[];
-    bounced     jsonb;               -- see leat_core.check_limits
+    bounced     jsonb;               -- by queue id: messages that the full queue rejected, to be dead-lettered
     now_        timestamptz;
     done        text;
 begin
@@ -113,8 +114,8 @@ begin
         views_lost := leat_core.check_views(publishing => cause is null);
     end if;
 
-    -- 2. Route and lock. Ids are drawn afterwards, so they follow the commit order within a key or stream.
-    -- A single standard queue without a limit needs neither a list of arrivals nor locks.
+    -- 2. Route and lock. Ids are drawn afterwards, so they follow the commit order within a key or stream. A single
+    -- standard queue without a limit needs neither a list of destinations nor locks.
     if (target.mode = 'standard' and target.limit_messages + target.limit_bytes = 0
         and (single_target is not null or not entry.linked and version is null)) is not true
     then
@@ -183,7 +184,8 @@ begin
         end if;
     end if;
 
-    -- 4. Pack into parcels. New messages that share their attributes and go to one queue already form a single parcel.
+    -- 4. Pack into parcels (batches with the same channel, priority, due time and expiry). New messages that share
+    -- their attributes and go to one queue already form a single parcel.
     one_parcel := cause is null and statuses is null and size <= 1000 and case
         when single_target is null then r.names is null and entry.kind = 'queue'
         else actors is null or (actors[1] = all (actors)) is true end; -- a message.copied event has a single actor
@@ -309,8 +311,8 @@ begin
 end
 $$;
 
--- Writes copies of messages that share their source and their channel. Returns a row for each arrival,
--- and one for each message that was not stored.
+-- Writes copies of messages that share their source and their channel. Returns a row for each copy that reaches a
+-- channel, and one for each message that was not stored.
 create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0)
 returns table (n integer, status leat.write_status, dead boolean)
 language plpgsql set search_path = '' as $$

@@ -31,7 +31,7 @@ language plpgsql as $$
 declare
     size      integer := cardinality(routing_keys);
     targets   leat.channels[] := '{}';
-    fifos     integer[]; -- array variables grow in place, unlike fields of the result
+    fifos     integer[]; -- FIFO targets; a local array grows in place, unlike a field of the result
     streams   integer[];
     versioned integer[];
     limited   integer[];

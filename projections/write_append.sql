@@ -1,4 +1,5 @@
--- The packing and appending steps of leat_core.write_messages. These functions run under its settings.
+-- Helpers of leat_core.write_messages that group new messages into batches, assign their ids and offsets, and append
+-- events to the log. They inherit its search_path and planner settings.
 
 -- Returns the array of the numbers from 1 to size, without starting a statement.
 create function leat_core.series(size integer) returns integer[]
@@ -6,8 +7,9 @@ language sql immutable as $$
     select array_positions(array_fill(true, array[size]), true)
 $$;
 
--- Builds a parcel without a due time, expiry or priority. Its run size keeps rows below PostgreSQL's 2 kB compression
--- threshold. In a queue with key_concurrency, its runs never mix routing keys.
+-- Builds a parcel (batch of new messages) without a due time, expiry or priority. Its run size (messages per queue row)
+-- keeps rows below PostgreSQL's 2 kB compression threshold. In a queue with key_concurrency, its runs never mix routing
+-- keys.
 create function leat_core.parcel(
     channel integer, mode text, key_concurrency integer, keys text[], ids bigint[],
     origins bigint[] default null, parents bigint[] default null, actor text default null, headers jsonb default null
@@ -22,8 +24,8 @@ language sql stable as $$
         null, null, null, null, null, actor, headers, case when keys[1] = all (keys) then keys[1] end, keys, ids, origins, parents)::leat.parcel
 $$;
 
--- Sets a parcel's due time, expiry and priority for a queue. Returns null if its messages differ in these, or need
--- leat_core.hand_over.
+-- Sets the due time, expiry and priority of a parcel (batch of new messages) for a queue. Returns null if its messages
+-- differ in these, or need leat_core.hand_over.
 create function leat_core.time_parcel(
     now_ timestamptz, queue leat.channels, p leat.parcel, priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[]
 ) returns leat.parcel[]
@@ -49,15 +51,16 @@ language sql immutable as $$
     select case when mode = 'standard' and given > 0 then nullif(least(given, max_priority), 0::smallint) end
 $$;
 
--- Assigns ids and offsets to arrivals, applies their channels' TTL and maximum priority, and groups them into parcels.
--- Arrivals in the channel published_to are the messages themselves; all others are copies.
+-- Assigns ids and offsets to arrivals (one per message and destination), applies their channels' TTL and maximum
+-- priority, and groups them into parcels (batches with equal attributes). Arrivals in the channel published_to are the
+-- messages themselves; all others are copies.
 create function leat_core.pack(
     now_ timestamptz, targets leat.channels[], published_to integer,
-    msg_indexes integer[], channels integer[], keys text[], -- indexed by arrival; the other arrays are indexed by message
+    msg_indexes integer[], channels integer[], keys text[], -- one element per message and destination; the other arrays have one per message
     origins bigint[], parents bigint[], actors text[], headers jsonb[], priorities smallint[], due_ats timestamptz[],
     expires_ats timestamptz[], payloads bytea[],
     out parcels leat.parcel[],
-    out ids     bigint[] -- indexed by arrival
+    out ids     bigint[] -- one id per message and destination
 )
 language plpgsql as $$
 declare
@@ -65,14 +68,14 @@ declare
     p           leat.parcel;
     has_options boolean := num_nonnulls(priorities, due_ats, expires_ats, headers) > 0;
     copies      boolean;
-    low         integer;      -- index of the target's first arrival
-    high        integer := 0; -- index of its last arrival
-    by_priority integer[];    -- the target's arrivals sorted by priority; null: in their given order
-    head        bigint;       -- the offset of the next parcel
+    low         integer;      -- index of the first message bound for the current target channel
+    high        integer := 0; -- index of the last message bound for the current target channel
+    by_priority integer[];    -- the messages for the current target, sorted by priority; null: in the given order
+    head        bigint;       -- the stream offset of the next batch of messages
     i           integer;
     n           integer;
-    m           integer;      -- the message after n
-    p_ids       bigint[];     -- variables grow in place, fields of p would not
+    m           integer;      -- index of the message that follows the current one, n
+    p_ids       bigint[];     -- ids of the batch being built; a local array grows in place, unlike a record field
     p_keys      text[];
     p_origins   bigint[];
     p_parents   bigint[];
@@ -89,7 +92,7 @@ begin
                 ids[high] := origins[msg_indexes[high]];
             end if;
         end loop;
-        continue when high < low or (target.mode = 'stream' and not copies); -- messages published directly to a stream need no parcel
+        continue when high < low or (target.mode = 'stream' and not copies); -- messages published directly to a stream need not be packed into batches
         head := null;
         by_priority := null;
         if target.mode = 'stream' then
@@ -243,8 +246,8 @@ begin
 end
 $$;
 
--- Appends a message.copied event for each parcel of copies, and for each actor a message.routed event
--- that names the parents and these events.
+-- Appends a message.copied event for each parcel (batch) of copies, and for each actor a message.routed event that
+-- names the parents and these events.
 create function leat_core.log_copies(now_ timestamptz, cause text, source integer, parcels leat.parcel[], versioned integer[]) returns void
 language plpgsql as $$
 declare
@@ -252,13 +255,13 @@ declare
     actors           text[];
     routed           bigint[]; -- per actor: the position of its message.routed event
     copies           leat.parcel[];
-    routed_positions bigint[]; -- per parcel: the position of its actor's message.routed event
-    positions        bigint[]; -- per parcel: the position of its message.copied event
-    key_versions     jsonb[];  -- per parcel: the key versions of its copies
+    routed_positions bigint[]; -- per batch of copies: the position of its actor's message.routed event
+    positions        bigint[]; -- per batch of copies: the position of its message.copied event
+    key_versions     jsonb[];  -- per batch of copies: their key versions
 begin
     parcel := parcels[cardinality(parcels)];
     if cause = 'link' and versioned is null and parcel.origins is not null and parcels[cardinality(parcels) - 1].origins is null then
-        -- A single parcel of copies needs no grouping.
+        -- A single batch of copies needs no grouping by actor: just draw the positions of its two events.
         positions := array[nextval('leat.position_seq'), nextval('leat.position_seq')];
         insert into leat.events (position, at, kind, channel_id, actor, message_ids, data,
             stream_offset, routing_key, priority, due_at, expires_at, origin_ids)

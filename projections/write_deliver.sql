@@ -1,9 +1,9 @@
 -- Direct delivery: new messages go to a waiting consumer in the transaction that publishes them, so they are never
 -- ready. The events and the read models are those of a publish followed by a claim.
 
--- Leases a parcel to a consumer, and returns the delivery. Returns null and changes nothing if a claim could deliver
--- other messages first, or could not deliver these yet. claimed_upto is the message id that the broker's claims have
--- reached.
+-- Leases a parcel (batch of new messages) to a consumer, and returns the delivery. Returns null and changes nothing if
+-- a claim (regular poll) could deliver other messages first, or could not deliver these yet. claimed_upto is the
+-- message id that the broker's claims have reached.
 create function leat_core.deliver_parcel(now_ timestamptz, queue leat.channels, p leat.parcel, consumer text, until timestamptz, claimed_upto bigint)
 returns bigint
 language plpgsql as $$ -- runs under its callers' settings
@@ -11,7 +11,7 @@ declare
     drawn bigint;
 begin
     if queue.paused <> '' or queue.key_concurrency > 0 or queue.max_priority > 9 or p.due_at > now_ or p.expires_at <= now_
-        or cardinality(p.ids) > (case when queue.mode = 'fifo' then 100 else p.run_size end) -- the parcel must fit into one run, or one run per key
+        or cardinality(p.ids) > (case when queue.mode = 'fifo' then 100 else p.run_size end) -- the batch must fit into one queue row, or one row per FIFO key
     then
         return null;
     end if;
@@ -21,13 +21,14 @@ begin
             delivery, deliveries, due_at, owner)
         select queue.id, false, p.ids[1], $IN_FLIGHT, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
             p.expires_at, p.ids, p.origins, drawn, 1, until, consumer
-        where ( -- with the ranks listed, the scan skips the index entries of messages that left long ago
+        where ( -- listing each priority lets the scan skip the dead index entries of old messages
             select r.first_id from leat.queue_runs r
             where r.channel_id = queue.id and r.state = $READY and not r.fifo and r.rank = any ('{0,1,2,3,4,5,6,7,8,9}') and r.first_id > claimed_upto
             order by r.rank, r.first_id
             limit 1) is null;
     else
-        -- The caller holds the append locks, so a key without a lane cannot get a lane or a circuit meanwhile.
+        -- The caller holds the append locks, so a FIFO key without a row in leat.lanes cannot get such a row or a
+        -- circuit meanwhile.
         with runs as (
             insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins,
                 delivery, deliveries, due_at, owner)

@@ -15,7 +15,7 @@ type User struct {
 	Role        string
 	Password    string // the hash, to check a password with; "" if the user has none
 	Disabled    bool
-	Claims      []string // such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user
+	Claims      []string // OIDC claims, such as groups=platform; a token with any of them gets this user's rights
 	CreatedAt   time.Time
 	Permissions []Permission
 }
@@ -65,7 +65,7 @@ func (q *Queries) User(ctx context.Context, name string) (User, error) {
 type Token struct {
 	ID         string
 	User       string   // a user, or a person who logged in through OIDC
-	Claims     []string // that person's OIDC claims
+	Claims     []string // the claims of a person who logged in through OIDC
 	Label      string
 	CreatedAt  time.Time
 	ExpiresAt  *time.Time // nil: never

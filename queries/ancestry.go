@@ -24,7 +24,7 @@ const maxAncestors = 1000
 // beginning describes how a message entered its channel: by a publish, or as a copy.
 type beginning struct {
 	ID         eventstore.MessageID
-	Origin     eventstore.MessageID // its own id if it was published
+	Origin     eventstore.MessageID // the originally published message; the message's own ID unless it is a copy
 	Parent     eventstore.MessageID // the message that it copies or corrects; otherwise 0
 	Cause      string               // why it was created: link, dead_letter, redrive, republish or correction
 	Position   eventstore.Position  // position of the event that created the message
@@ -44,11 +44,11 @@ type beginning struct {
 	archived bool // its event is in the archive
 }
 
-// unsettled reports whether no consumer has to settle the message.
+// unsettled reports whether the message is in an exchange or a stream, where messages are never acked.
 func (b *beginning) unsettled() bool { return b.Exchange || b.Offset != nil }
 
-// beginningSQL finds the event that made a message m.id. The id of a copy is never the
-// position of an event.
+// beginningSQL finds the publish or copy event that created the message m.id. The ID of a copy, unlike that of a
+// published message, is never the position of an event.
 const beginningSQL = `
     select m.id,
            e.position,
@@ -146,7 +146,7 @@ func scanBeginning(row pgx.CollectableRow) (b beginning, err error) {
 	return b, err
 }
 
-// planned is like collect, but applies the planner settings of plansSQL.
+// planned runs a query with the planner settings of plansSQL, and collects its rows.
 func planned[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	return plannedIn(ctx, db, &pgx.Batch{}, scan, sql, args...)
 }
@@ -160,14 +160,14 @@ select set_config('plan_cache_mode', 'force_generic_plan', true)`
 const customPlanSQL = `-- queries.ownPlan
 select set_config('plan_cache_mode', 'force_custom_plan', true)`
 
-// plannedOnce is like the function planned, but uses a cached generic plan.
+// plannedOnce runs a query with a cached generic plan, and collects its rows.
 func plannedOnce[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	batch := &pgx.Batch{}
 	batch.Queue(genericPlanSQL)
 	return plannedIn(ctx, db, batch, scan, sql, args...)
 }
 
-// plannedIn is like the function planned, for a batch that already contains further planner settings.
+// plannedIn runs a query in a batch that already contains further planner settings, and collects its rows.
 func plannedIn[T any](
 	ctx context.Context, db batcher, batch *pgx.Batch, scan pgx.RowToFunc[T], sql string, args ...any,
 ) (list []T, err error) {

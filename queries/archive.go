@@ -19,15 +19,15 @@ type Archive struct {
 	Erasures int           // erasures not yet applied to the archive
 	// The greatest Erasure.End of the pending erasures.
 	LastErasureEnd eventstore.Position
-	Failure        string // error of the last run
+	Failure        string // error of the archiver's last run
 	Due            bool   // an archiver run is due
 
 	NeedsTakeover bool   // the database is a copy, and only reads the archive
 	DamagedFiles  int    // files that are missing or differ from the manifest
-	FirstDamaged  string // the name of the oldest one
+	FirstDamaged  string // the name of the oldest damaged file
 }
 
-// A run is due
+// archiveSQL reads the state of archiving. An archiver run is due
 //   - when an event has waited for the interval. A young archive waits a second for each of its files, so that it shows
 //     at once whether it works;
 //   - when a million positions have gathered, or a partition has ended, for which retention may wait;

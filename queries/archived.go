@@ -23,7 +23,7 @@ type archivedLog struct {
 // Find, ChannelNames and PastMessages.
 func OfArchive(r *archive.Reader) *Queries { return &Queries{archive: r} }
 
-// fromWire undoes the defaults that the API has filled in.
+// fromWire converts an event from its API format, and removes the defaults that the API has filled in.
 func fromWire(w *wire.Event) *Event {
 	e := &Event{Channel: w.Channel, Event: eventstore.Event{
 		Position: w.Position, At: w.At, Kind: eventstore.Kind(w.Kind), Offset: w.Offset, DueAt: w.DueAt, ExpiresAt: w.ExpiresAt,
@@ -301,7 +301,8 @@ func (a *archivedLog) now(ctx context.Context) (time.Time, error) {
 
 func (a *archivedLog) effects(context.Context) (effects, error) { return archivedEffects, nil }
 
-// archivedEffects is leat.effects, which never changes (TestEffectsOfAnArchive).
+// archivedEffects is a Go copy of leat.effects, which says what each kind of event does to a message, and never changes
+// (TestEffectsOfAnArchive).
 //
 // kinds: moves
 var archivedEffects = func() effects {

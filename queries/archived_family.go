@@ -23,7 +23,7 @@ func (a *archivedLog) familyEvents(ctx context.Context, list []beginning, limit 
 	return rows, err
 }
 
-// brief returns the columns of familyEventsSQL.
+// brief returns a copy of an event with only the fields that familyEventsSQL selects.
 func brief(e *Event) Event {
 	b := eventstore.Event{
 		Position: e.Position, At: e.At, Kind: e.Kind, Delivery: e.Delivery, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Priority: e.Priority, Actor: e.Actor,
@@ -42,7 +42,7 @@ func brief(e *Event) Event {
 func (a *archivedLog) copies(
 	ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int,
 ) (found []beginning, err error) {
-	made := map[eventstore.Position]map[eventstore.MessageID][]beginning{} // cache, because many members share one message.routed event
+	made := map[eventstore.Position]map[eventstore.MessageID][]beginning{} // a cache, because many related messages share one message.routed event
 	for _, r := range routes {
 		if made[r.routed] == nil {
 			if made[r.routed], err = a.copiesBy(ctx, r.routed); err != nil {

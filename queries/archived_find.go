@@ -9,7 +9,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// channelNames numbers the names, because the events of an archive have no channel ids.
+// channelNames lists the channels. Without a database it numbers them itself, because archived events have no channel
+// IDs.
 func (a *archivedLog) channelNames(ctx context.Context) (channels []ChannelName, err error) {
 	if a.rest != nil {
 		return a.rest.live.channelNames(ctx)

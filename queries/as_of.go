@@ -126,7 +126,8 @@ func (q *Queries) reaches(ctx context.Context, m Moment, channel *eventstore.Cha
 		all   bool
 		first eventstore.Position
 	)
-	// Retention may have passed the moment since it was found. Then not even its channels are known.
+	// Retention may have dropped this part of the log since the moment was resolved. Then not even the channels of that
+	// moment are known.
 	if err := q.begun(ctx, m.Position); err != nil {
 		return err
 	}
@@ -195,7 +196,7 @@ func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (found, 
 	return one(rows, pgx.RowToStructByPos[found], missing)
 }
 
-// queueAt is channelAt for queues.
+// queueAt returns the queue that had the name at the moment.
 func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (eventstore.ChannelID, error) {
 	c, err := q.channelAt(ctx, name, m)
 	if err == nil && (c.Kind == kindExchange || c.Kind == kindStream) {
@@ -335,7 +336,7 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark
 const timeoutSQL = `-- queries.timeout
 select set_config('statement_timeout', $1, true), set_config('jit', 'off', true), (select true from only leat.events limit 1)`
 
-// past is like collect, for point-in-time queries.
+// past runs a point-in-time query and collects its rows.
 func past[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
 	err = q.readPast(ctx, m, func(tx pgx.Tx) (err error) {
 		list, err = collect(ctx, tx, scan, sql, args...)
@@ -370,7 +371,8 @@ func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) erro
 	if err != nil {
 		return err
 	}
-	// If retention has passed the moment while the query waited for its turn, the result lacks the dropped messages.
+	// Check again: if retention dropped this part of the log while the query waited for its turn, the result lacks the
+	// dropped messages.
 	return q.begun(ctx, m.Position)
 }
 

@@ -25,7 +25,7 @@ type picture struct {
 	States   map[string]queries.State
 }
 
-// watched is the number of messages that each picture has separately.
+// watched is the number of messages that the test also queries individually at each moment.
 const watched = 12
 
 func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture {
@@ -55,7 +55,7 @@ func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture 
 	require.NoError(b.t, err)
 	for i := range p.Circuits {
 		p.Circuits[i].Dead = nil
-		p.Circuits[i].Admitted, p.Circuits[i].ChangedAt, p.Circuits[i].OpenedAt = nil, time.Time{}, time.Time{} // these depend on the time of the later statement
+		p.Circuits[i].Admitted, p.Circuits[i].ChangedAt, p.Circuits[i].OpenedAt = nil, time.Time{}, time.Time{} // ignore the fields that depend on when a later statement ran
 	}
 	for _, id := range watch {
 		var message queries.Message
@@ -363,7 +363,7 @@ func TestAsOfWhereTheLogIsGone(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, time.Minute, changed.Lease)
 
-	// The beginning of the log passes the moment after the query has checked it.
+	// Simulate retention dropping the queried moment just after the query has checked that the log still has it.
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	defer func() { _ = tx.Rollback(ctx) }()

@@ -20,7 +20,8 @@ var backfills = []struct{ name, sql string }{
 	{"key index", keyBackfillSQL},
 }
 
-// The usual lag is less than twice the weight of a span, in positions (leat_core.span_end).
+// snapshotBackfillSQL reports the progress of view snapshots if they are behind. A lag of less than twice the snapshot
+// interval (the weight in leat_core.span_end), counted in positions, is normal.
 const snapshotBackfillSQL = `-- queries.snapshotBackfill
 select coalesce(s.position, 0), l.settled
 from leat_core.snapshot_before(null) s, leat_core.settled_position() l (settled)

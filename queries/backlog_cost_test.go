@@ -10,7 +10,8 @@ import (
 	"leat/queries"
 )
 
-// A page or the status of a queue does not read what other queues hold, nor a page the delayed messages behind it.
+// Reading a queue's status or a page of its messages does not scan other queues. A page also does not scan the delayed
+// messages that come after it.
 func TestOtherMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	run := func(sql string, args ...any) {
@@ -34,7 +35,7 @@ func TestOtherMessagesCostNothing(t *testing.T) { // not parallel: it counts wha
 	costs := make([][]dbtest.Cost, len(statements))
 	for _, n := range []int{400, 3600} {
 		run(`select leat.publish('small', 'x')`)
-		for _, times := range []string{"deliver_ats", "expires_ats"} { // each message gets a run
+		for _, times := range []string{"deliver_ats", "expires_ats"} { // distinct times give each message its own row in leat.queue_runs
 			run(`select leat.publish_batch('large', array_agg('x'::text), %s => array_agg(now() + interval '1 day' + n * interval '1 ms'))
 				from generate_series(1, %d) n`, times, n)
 		}

@@ -6,7 +6,7 @@ import (
 	"leat/eventstore"
 )
 
-// VerifyChain verifies a page of the chain, as eventstore.Store does.
+// VerifyChain verifies a page of the log's hash chain, as eventstore.Store does.
 func (q *Queries) VerifyChain(ctx context.Context, after eventstore.ChainPoint, expect *eventstore.Digest) (page eventstore.ChainPage, err error) {
 	err = q.fromLog(ctx, func(q *Queries) error {
 		page, err = q.log.VerifyChain(ctx, after, expect)

@@ -16,7 +16,7 @@ type ChannelStatus struct {
 	Channel
 	Ready          int64
 	Delayed        int64
-	Retrying       int64 // those of Delayed that have failed before
+	Retrying       int64 // delayed messages that have failed before; included in Delayed
 	InFlight       int64
 	Dead           int64
 	OpenCircuits   int64
@@ -65,7 +65,7 @@ type ChannelPage struct {
 	Sum      ChannelStatus // totals over the selected channels: summed counts and maximum ages
 }
 
-// The statement reads each run of all queues once. A queue of a million messages has 5,000
+// channelsSQL reads each run (a row of batched messages) of all queues once. A queue of a million messages has 5,000
 // runs or more. It reads the settings only of the channels in the page.
 const channelsSQL = `-- queries.Channels
 with counts as materialized (
@@ -118,8 +118,7 @@ cross join (
 order by p.rank,
          p.name`
 
-// The conditions repeat those of the partial indexes, so that the statement reads only the
-// runs of this channel.
+// The conditions repeat those of the partial indexes, so that the statement reads only the queue rows of this channel.
 const channelSQL = `-- queries.Channel
 with counts as materialized (
     select r.channel_id, ` + countsSQL + `
@@ -190,7 +189,8 @@ left join lateral (
     select e.at from leat_core.event(n.oldest_delivery) e limit 1
 ) v on true`
 
-// aggregatePlansSQL is for statements that read all runs: it is much faster to hash them than to sort them.
+// aggregatePlansSQL is for statements that read all rows of leat.queue_runs: it is much faster to hash them than to
+// sort them.
 const aggregatePlansSQL = `-- queries.aggregatePlans
 select set_config('enable_sort', 'off', true)`
 

@@ -13,7 +13,7 @@ import (
 // How much of the log a LogReader reads by one statement. This bounds its memory, and the
 // number of round trips.
 const (
-	chunkFirst  = 64 // events of the first statement, when their size is not known yet
+	chunkFirst  = 64 // row limit of the first statement, when the size of the events is not known yet
 	chunkEvents = 4096
 	chunkWeight = 1 << 20  // bytes of payloads and lists that a statement should read
 	chunkMost   = 16 << 20 // bytes after which a statement is aborted
@@ -35,7 +35,8 @@ const eventsBackSQL = `-- queries.eventsBack
 ) e` + namedSQL + `
 order by e.position desc`
 
-// Batch events of channels have the index events_batches: see batchWindowSQL.
+// batchEventsSQL reads the given channels' batch events (those that list message IDs) through the index events_batches;
+// see batchWindowSQL.
 const batchEventsSQL = `-- queries.batchEvents
 ` + chosenSQL + `
     select b.*

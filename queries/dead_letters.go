@@ -14,7 +14,7 @@ type DeadLettersFilter struct {
 	RoutingKey *string   // nil selects all
 	Reason     string    // one of eventstore.DeathReasons; "" selects all
 	Detail     *string   // reason that the last consumer gave, or "" for none; nil selects all
-	ErrorClass *string   // like Detail, but for the error class
+	ErrorClass *string   // error class that the last consumer gave, or "" for none; nil selects all
 	DiedAfter  time.Time // inclusive; zero selects all
 	DiedBefore time.Time // exclusive; zero selects all
 	Cursor     string    // from an earlier page
@@ -56,7 +56,7 @@ type DeadLetterGroup struct {
 type DeadLetterGroups struct {
 	Groups   []DeadLetterGroup
 	Messages int64 // number of all dead letters that were counted, also in groups beyond the limit
-	Complete bool  // whether all of them were counted
+	Complete bool  // whether all matching dead letters were counted
 }
 
 // DeadLetterGroupsFilter selects dead letters to count. AsOf, Cursor and Payload are not used.
@@ -68,7 +68,7 @@ type DeadLetterGroupsFilter struct {
 	ByClass  bool                   // whether to join the groups of an error class, whatever their Detail
 }
 
-// A bitmap scan reads the runs in physical order, which is five times as fast.
+// A bitmap scan reads the rows of dead letters in physical order, which is five times as fast.
 const groupPlansSQL = `-- queries.groupPlans
 select set_config('enable_bitmapscan', 'on', true),
        set_config('enable_indexscan', 'off', true),
@@ -155,7 +155,7 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 	}
 }
 
-// deadLetterGroups counts dead letters, reading at most the given number of runs.
+// deadLetterGroups counts dead letters, reading at most the given number of rows of leat.queue_runs.
 func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, most int) (found DeadLetterGroups, err error) {
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
 		channels := int32s(f.Channels)

@@ -96,7 +96,7 @@ func (q *Queries) Declared(ctx context.Context) (d Declared, err error) {
 	return d, wrap(err, "read what is declared")
 }
 
-// DeclaredIn is Declared, as a transaction sees it.
+// DeclaredIn reads everything that is declared, as the given transaction sees it.
 func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 	if d.Channels, err = collect(ctx, tx, scanDeclared, declaredChannelsSQL); err != nil {
 		return d, err

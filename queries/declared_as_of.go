@@ -32,7 +32,8 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 const pastPlansSQL = `-- queries.pastPlans
 select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)`
 
-// Joined tables only supply the names of channels, which the live table keeps.
+// catalogTable matches the catalog tables to replace with their past state. It ignores joined tables, which only supply
+// channel names, because the live table keeps those.
 var catalogTable = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirrors|schedules|users|vhosts|permissions|configuration)\b`)
 
 // pastCatalog runs the select statements of DeclaredIn on the catalog of a position, so that the present and the

@@ -13,7 +13,7 @@ import (
 
 // Fault is something that is wrong with a database.
 type Fault struct {
-	Check  string // one of Examined
+	Check  string // name of the check that found the fault; one of the list Examined
 	Detail string // what is wrong, and why it matters
 	Mend   string // SQL that fixes it, possibly with a comment for the administrator
 }
@@ -94,7 +94,7 @@ select 'partitions',
        format('alter table leat.events attach partition leat.events_%s for values from (%s) to (%s) -- or restore a backup if it was dropped', g.low, g.low, g.high + 1)
 from leat.log_gaps g`
 
-// The parameter is the greatest number of connections of a broker.
+// wrongConnectionsSQL checks the connection limits. Its parameter is a broker's maximum number of connections.
 const wrongConnectionsSQL = `-- queries.wrongConnections
 select 'connections',
        format('max_connections is %s, but %s brokers can use %s connections each, and other programs use %s: connections are refused under load',

@@ -96,8 +96,8 @@ func TestGapInLog(t *testing.T) {
 	}
 }
 
-// If a user deletes the partition that is written to, publishes fail until the next round
-// has made another partition. The deleted part stays a gap.
+// If a user deletes the partition that is written to, publishes fail until partition maintenance has created another
+// partition. The deleted part stays a gap.
 func TestGapWhereItIsWritten(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

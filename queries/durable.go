@@ -18,7 +18,8 @@ type DurableStream struct {
 	Closed      bool
 	First       eventstore.Offset // first offset in the stream
 	End         eventstore.Offset // offset of the next message
-	// Epochs are the epochs of the stream, the oldest first, and Began is where each of them begins.
+	// Epochs lists the stream's epochs (a database restore starts a new one), oldest first. Began has the offset at
+	// which each begins.
 	Epochs []eventstore.Position
 	Began  []eventstore.Offset
 }
@@ -36,7 +37,8 @@ func (s *DurableStream) Place(offset eventstore.Offset) eventstore.StreamPositio
 	return eventstore.StreamPosition{Epoch: s.Epochs[i], Offset: offset}
 }
 
-// The epochs of a fork are all in leat.epochs.
+// durableStreamSQL reads a stream's settings, offset range and epochs. A forked stream takes all its epochs from
+// leat.epochs, and none from its channel row.
 const durableStreamSQL = `-- queries.DurableStream
 select c.id,
        coalesce(c.durable_stream, '{"contentType": "application/json"}'),

@@ -20,7 +20,7 @@ func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) 
 		return nil, "", err
 	case state == nil || begin <= 1:
 		return &archive.ErasurePlan{}, "", nil
-	case q.archive == nil || state.To == 0: // before the first run, it may be the archive of another log
+	case q.archive == nil || state.To == 0: // until the archiver's first run, the archive may belong to another log
 		return &archive.ErasurePlan{}, state.Location, nil
 	}
 	err = q.archive.Read(ctx, func(s *archive.Snapshot) error {

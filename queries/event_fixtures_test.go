@@ -55,7 +55,7 @@ func (b bench) is(kind eventstore.Kind, channel string, data any, ids ...eventst
 	b.log(logged{kind: kind, channel: channel, data: data, ids: ids})
 }
 
-// draw takes numbers from the sequence for ids and positions.
+// draw takes n values from the sequence that generates message IDs and log positions.
 func (b bench) draw(n int) (numbers []int64) {
 	b.t.Helper()
 	require.NoError(b.t, b.pool.QueryRow(b.t.Context(),
@@ -122,7 +122,7 @@ func (b bench) exchange(name string) {
 	require.NoError(b.t, err)
 }
 
-// drawn returns a lineage as a tree.
+// drawn renders a lineage as a text tree.
 func drawn(l queries.Lineage) string {
 	var text strings.Builder
 	for _, m := range l.Members {

@@ -23,9 +23,9 @@ type EventsFilter struct {
 	Actor        string  // a client, or a user with all its clients
 	RoutingKey   *string // matches message.published and other events with a single key; nil selects all
 	DedupID      string  // matches message.published events only
-	Kept         bool    // also read the events that retention has kept before the log's beginning
+	Kept         bool    // also read the individual events that retention kept from the dropped part of the log
 	Backwards    bool    // from the last event to the first
-	Follow       bool    // do not wait for open transactions, because the reader comes back for their events
+	Follow       bool    // do not wait for open transactions: a reader that tails the log gets their events later
 	Cursor       string  // from an earlier page in the same order
 	Limit        int     // for a page 1 to MaxLimit, 0 is DefaultLimit; for ReadLog 0 is no limit
 
@@ -147,7 +147,8 @@ func (f *EventsFilter) selective() bool {
 	return f.Channel != "" || len(f.Kinds) > 0 || f.Actor != "" || f.RoutingKey != nil || f.DedupID != ""
 }
 
-// onlyBatches reports whether only batch events of a channel can match, and no key leads to them more directly.
+// onlyBatches reports whether the filter matches only a channel's batch events (those with a list of message IDs), and
+// has no key that would find them faster.
 func (f *EventsFilter) onlyBatches() bool {
 	keyed := indexSearch{routingKey: f.RoutingKey, dedupID: f.DedupID}.keyed()
 	return !keyed && f.Channel != "" && len(f.Kinds) > 0 && !slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool {
@@ -155,7 +156,7 @@ func (f *EventsFilter) onlyBatches() bool {
 	})
 }
 
-// weight is the memory of the event's variable parts.
+// weight returns the size in bytes of the event's variable-length fields.
 func (e *Event) weight() int {
 	return len(e.Payload) + len(e.Headers) + len(e.Data) + 8*(len(e.MessageIDs)+len(e.OriginIDs)+2*len(e.MessageRanges))
 }

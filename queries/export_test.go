@@ -20,7 +20,7 @@ func (q *Queries) Death(ctx context.Context, id eventstore.MessageID) (eventstor
 // SetTimeouts sets how long readers wait for open transactions.
 func (q *Queries) SetTimeouts(d time.Duration) { q.timeout = d }
 
-// SetGroupLook sets how many runs DeadLetterGroups reads first, and how long it may read.
+// SetGroupLook sets how many queue rows DeadLetterGroups samples first, and its time limit.
 func (q *Queries) SetGroupLook(runs int, within time.Duration) {
 	q.groupLook, q.groupTime = runs, within
 }
@@ -86,13 +86,15 @@ func CursorAt(p eventstore.Position, backwards bool) string {
 	return (&EventsFilter{Backwards: backwards}).cursorAt(p)
 }
 
-// EffectTables returns leat.effects, and its copy for archives.
+// EffectTables returns the table leat.effects, which says how each event kind changes a message, and the copy of it
+// that archive queries use.
 func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err error) {
 	live, err = q.readEffects(ctx)
 	return live, archivedEffects, err
 }
 
-// SetReconcileBounds lowers the size of a walk, and the number of unindexed events that are searched.
+// SetReconcileBounds lowers two limits of Reconcile: the messages in one traversal, and the unindexed events that it
+// scans.
 func SetReconcileBounds(size, unindexed int) (restore func()) {
 	oldSize, oldUnindexed := walkSize, unindexedEvents
 	walkSize, unindexedEvents = size, unindexed

@@ -13,18 +13,18 @@ import (
 
 // Limits on the size of a lineage result, and on the events read to compute it.
 const (
-	familyDepth   = 100     // generations below the path from the origin to the message
+	familyDepth   = 100     // maximum generations of copies below the message and its ancestors
 	familyEvents  = 100     // events per message in the result
 	familyWalk    = 20_000  // events read per generation, but at least enough to fill each message's history
-	familyBatches = 100_000 // batch events that are searched for the next events of a generation
-	familyStep    = 1000    // batch events that are searched for each message at least
+	familyBatches = 100_000 // maximum events scanned to find the histories of one generation of copies
+	familyStep    = 1000    // lower bound of the limit on events scanned per message
 )
 
 // family is a tree of messages that grows generation by generation.
 type family struct {
 	queries *Queries
 	members map[eventstore.MessageID]*relative
-	left    int // how many more members it may get
+	left    int // how many more messages may be added to the tree
 }
 
 // relative is a member with its place in the tree.
@@ -52,8 +52,8 @@ func (r *relative) list(depth int, visit func(Member)) {
 	}
 }
 
-// grow adds the first members, which may be related, and all their copies. For the last of
-// the first members, it adds only copies with ids after the given id.
+// grow adds the messages in first to the lineage tree, and then their copies, recursively. Those messages may descend
+// from each other. For the last of them, it adds only copies whose IDs exceed after.
 func (f *family) grow(ctx context.Context, first []beginning, after eventstore.MessageID) error {
 	generation := first
 	for depth := 0; len(generation) > 0; depth++ {
@@ -183,7 +183,7 @@ func scanFamilyEvent(row pgx.CollectableRow) (e familyEvent, err error) {
 	return e, err
 }
 
-// take makes a history of the events that were read. There are at most limit events.
+// take builds the message's history from its events, which were read with the given limit.
 func (r *relative) take(events []familyEvent, limit int, known effects) {
 	now, whole := events[0].now, len(events) < limit
 	for _, e := range events {
@@ -227,8 +227,7 @@ func (r *relative) take(events []familyEvent, limit int, known effects) {
 	}
 }
 
-// This reads the copies of each message, from the events that its message.routed events
-// name.
+// copiesSQL reads the copies of each message, from the log positions listed in its message.routed events.
 const copiesSQL = `-- queries.copies
 select i.id,
        i.origin,

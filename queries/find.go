@@ -27,7 +27,7 @@ const findAge = 24 * time.Hour
 
 // FindFilter selects messages by their content. Messages must match all fields that are set.
 type FindFilter struct {
-	Channels     []eventstore.ChannelID // where the messages were published, or copied; nil selects all
+	Channels     []eventstore.ChannelID // channels that the messages were published or copied to; nil selects all
 	Text         string                 // words, each of which the message has in its id, channel, routing key, dedup id, headers or payload
 	RoutingKey   *string
 	DedupID      string
@@ -48,8 +48,8 @@ func (f *FindFilter) repeats(h hit) bool { return f.BeforeID > 0 && h.at == f.To
 // Content lists values that a message's headers and payload must have. Values are compared as text, so the number 1
 // equals the string "1".
 type Content struct {
-	Headers map[string]string // by name, or by path
-	Payload map[string]string // by path: order.id is the member id of the member order
+	Headers map[string]string // required header values, by header name or nested path
+	Payload map[string]string // required payload values, by dotted JSON path such as order.id
 }
 
 // Found is the result of Find so far, or a step of it.
@@ -57,8 +57,8 @@ type Found struct {
 	Messages []Message            // with excerpts instead of payloads, the newest first
 	Since    time.Time            // the filter's Since, or its default
 	From, To eventstore.Position  // the range to search
-	Searched eventstore.Position  // everything from here on is searched
-	BeforeID eventstore.MessageID // if the limit has ended the search within the event before Searched: the last id that was found
+	Searched eventstore.Position  // all positions from this one up have been searched
+	BeforeID eventstore.MessageID // last ID found, if the limit stopped the search partway through the event before Searched
 	Complete bool                 // the whole range is searched; otherwise the limit has ended the search
 }
 
@@ -117,7 +117,7 @@ from (
       and e.kind = 'message.published'` + findInSQL + `
     union all
     select e.position, i.id, e.channel_id, coalesce(e.routing_key, i.key), coalesce(o.headers, '{}') || coalesce(e.headers, '{}'),
-           case when $5::integer[] is null or o.channel_id = any ($5) then o.data end, -- the dedupId belongs to the origin's channel
+           case when $5::integer[] is null or o.channel_id = any ($5) then o.data end, -- a copy matches by dedupId only if the search includes the channel of its original
            o.payload
     from leat.events e
     cross join lateral rows from (
@@ -332,11 +332,11 @@ func (l liveLog) findHits(ctx context.Context, f *FindFilter, all reach, limit i
 	return hits, p.low, err
 }
 
-// findPiece returns the end of a range that one statement searches.
+// findPiece returns the newest part of a position range, small enough for one statement to search.
 func (l liveLog) findPiece(ctx context.Context, f *FindFilter, all reach, limit int) (p piece, err error) {
 	p.reach = all
 	if s := f.indexSearch(); s.keyed() {
-		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // many events may not match
+		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
 			limit = max(limit, findLikely)
 		}
 		if p, err = l.q.searchIndex(ctx, s, all, true, limit); err != nil || p.indexed {

@@ -39,7 +39,7 @@ func TestFindInPayloads(t *testing.T) {
 		`{"order.id":4711}`,
 		`{"order":[{"id":1},{"id":4711}]}`,
 		`[{"order":{"id":[4711]}}]`,
-		// These do not have it.
+		// These payloads must not match the search.
 		`{"order":{"id":47110}}`,
 		`{"order":{"id":{"id":4711}}}`,
 		`{"order":{"id":{"":4711}}}`,

@@ -35,9 +35,9 @@ type FlowFilter struct {
 // Flow is a page of the messages that are connected to a message by causes and copies. Pages go outward: first the message, then
 // its ancestors, its descendants, and the other descendants of its ancestors, each from near to far.
 type Flow struct {
-	Messages  []FlowMessage // in the order of their ids, so each is after those of its causes that the page has
+	Messages  []FlowMessage // sorted by ID, so causes precede their effects within the page
 	Next      string        // cursor of the next page; "" on the last one
-	Truncated bool          // messages may be missing from all pages
+	Truncated bool          // the flow may have messages that no page includes
 }
 
 // FlowMessage is a message of a flow. Its Member has no Depth and no NextCopies.
@@ -113,7 +113,7 @@ type flowPlace struct {
 	// Branch 0 is the message with its ancestors, and branch 1 its descendants. Branch n+1 has the further descendants of the nth
 	// generation of ancestors.
 	branch     int
-	generation int // steps from the beginning of the branch
+	generation int // distance in generations from the start of the message's branch of the flow
 	id         eventstore.MessageID
 }
 

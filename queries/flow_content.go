@@ -18,9 +18,9 @@ const previewBytes = 120
 
 // excerpt is the part of a message's content that a flow needs.
 type excerpt struct {
-	Found   bool // the source has the origin of the message
+	Found   bool // the original message, which holds the content, was found
 	Headers json.RawMessage
-	Payload []byte // at least one byte more than a preview, if there are as many
+	Payload []byte // start of the payload, at least one byte longer than a preview if possible
 }
 
 const excerptsSQL = `-- queries.excerpts

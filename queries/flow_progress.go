@@ -47,8 +47,8 @@ func (p *FlowProgress) settled() bool {
 func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
 	progress, found, err := q.flowProgress(ctx, id, allow)
 	if err == nil && progress.settled() {
-		// A walk does not use a single snapshot, so it can see an ack or commit but miss what the handler published
-		// before it. A second walk starts after all those acks, and so sees everything.
+		// Traversing the descendants takes several snapshots, so it can see a handler's ack or commit but miss what the
+		// handler published before it. A second traversal starts after all those acks, and so sees everything.
 		var again map[eventstore.MessageID]bool
 		progress, again, err = q.flowProgress(ctx, id, allow)
 		progress.Unconfirmed = progress.Unconfirmed || !maps.Equal(found, again)
@@ -74,12 +74,12 @@ func (q *Queries) flowProgress(
 		progress, found, streamed = FlowProgress{Unconfirmed: w.indexLags, TooLarge: w.exhausted}, w.found, nil
 		for _, r := range members {
 			m, t := r.folded, r.trouble
-			if r.State == "" { // the walk has read only the beginning of a long history
+			if r.State == "" { // the state is unknown, because only the start of a long history was read
 				if m, err = q.message(ctx, r.ID, nil); err != nil {
 					return err
 				}
 				t = trouble{backsOff: m.Attempts > 0, failure: failureText(m.Reason, m.ErrorClass, m.Detail)}
-				progress.TooLarge = progress.TooLarge || m.State == Redriven // the walk missed the message's redriven copy
+				progress.TooLarge = progress.TooLarge || m.State == Redriven // a redrive made a copy that the traversal did not reach
 			} else {
 				m.State = r.State
 			}
@@ -115,12 +115,12 @@ func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*relati
 // trouble is what the history of a message says about its failures, beyond its state.
 type trouble struct {
 	failure  string    // why its last attempt failed, or why it was dead-lettered
-	backsOff bool      // a failure, and not a publisher, a snooze or an operator, has set its due time
-	due      time.Time // the end of that backoff
+	backsOff bool      // the due time is a retry backoff, not set by a publisher, a snooze or an operator
+	due      time.Time // when the retry backoff ends
 	outlived bool      // it was a dead letter until deadLetterRetention removed it
 }
 
-// note takes the next event that changes the message.
+// note updates the failure details from the message's next event.
 func (t *trouble) note(e *eventstore.Event) {
 	reason, detail, class := death(e.Data)
 	switch e.Kind {
@@ -160,8 +160,9 @@ func stepInQueue(m *Message, t trouble) (step FlowStep, open bool) {
 	return step, true
 }
 
-// A point whose filter omits a message has nothing to do for it, however far behind it is. The log is searched for a
-// reason only if the point has parked the message, or one of its partitions has last failed at it.
+// stepsOfPointsSQL finds the replication points that have not finished with the messages. It ignores a point whose
+// filter omits the message, however far it lags. It looks up a failure reason only if the point has parked the message
+// (set it aside), or a partition's latest failure was on that message.
 const stepsOfPointsSQL = `-- queries.stepsOfPoints
 select m.n::integer,
        p.name,

@@ -51,7 +51,7 @@ func (f flows) chain(cause eventstore.MessageID, n int) (ids []eventstore.Messag
 	return ids
 }
 
-// project runs the projection causes until it has the whole log.
+// project runs the "causes" projection until it has caught up with the log.
 func (f flows) project() {
 	f.Helper()
 	var last eventstore.Position
@@ -111,7 +111,7 @@ func TestFlowInAnOldLog(t *testing.T) { // not parallel: it counts what the data
 	require.False(t, flow.Truncated)
 }
 
-// Retention removes what the projection has of dropped effects, and keeps the flow of kept ones.
+// Retention removes dropped messages from the "causes" projection. Flow queries still work for the retained messages.
 func TestFlowAfterRetention(t *testing.T) {
 	t.Parallel()
 	f := newFlows(t)

@@ -14,8 +14,9 @@ const (
 	flowGenerations = 1000 // generations of descendants, summed over all branches
 )
 
-// flowWalk goes outward from a message, in the order of flowPlace, until it has a page. It passes the earlier pages again, but reads
-// a history only if the message is on the page, or if the walk continues to its copies.
+// flowWalk traverses the causes, effects and copies of a message, in flowPlace order, until it has filled a page. It
+// traverses the earlier pages again, but reads a message's history only if the message is on this page or its copies
+// are needed.
 type flowWalk struct {
 	family
 	filter FlowFilter
@@ -27,7 +28,7 @@ type flowWalk struct {
 	generations int                                 // number of generations descended so far
 	effectsOf   effectFinder
 	truncated   bool
-	indexLags   bool // effectsOf may miss effects
+	indexLags   bool // the index of causes lags behind the log, so effectsOf may miss messages
 	exhausted   bool // a limit was reached, so no more descendants are added
 }
 

@@ -16,9 +16,9 @@ type Event struct {
 	Channel string // "" if the event belongs to no channel
 }
 
-// A message's events are found in two ways. walkSQL goes through the batch events of its
-// channel that are near its id. lateSQL looks up the events that are not near.
-const near = "16384" // positions, as in the index events_late
+// near divides the search for a message's events. walkSQL scans the channel's events up to this many positions after
+// the message's ID. lateSQL looks up the later ones in an index.
+const near = "16384" // distance in log positions from a message's ID; must match the index events_late
 
 // walkSQL follows the events of a message m, on the index events_batches. It starts at
 // m.after, which is the message's id or an event that names it. Each step finds the next
@@ -91,15 +91,15 @@ const walkedSQL = `
     where (s.named or s.cut)
       and s.kind is not null`
 
-// namesSQL reports whether a batch event b belongs to the history of m, except for
-// republishedSQL and erasedSQL.
+// namesSQL tests whether event b lists the ID of message m. It excludes republishes and erasures, which republishedSQL
+// and erasedSQL find.
 const namesSQL = `((m.id = any (b.message_ids) or coalesce(b.message_ranges @> m.id, false))
                         and b.kind <> 'message.erased'
                         and (b.kind <> 'message.routed' or b.data ->> 'cause' <> 'republish'))`
 
-// lateSQL finds events that name m and are not near, unless a walk has found the end of m
-// before. It uses the index events_late. It compares a difference of positions, so that the
-// planner does not choose the primary key instead.
+// lateSQL uses the index events_late to find the events of message m that lie beyond the range of walkSQL, unless
+// walkSQL has already found the message's final event. It compares a difference of positions, so that the planner does
+// not choose the primary key instead.
 const lateSQL = `
     select b.position, false as cut
     from leat_core.closed_late(m.channel, m.id, leat_core.active_from()) b
@@ -137,7 +137,8 @@ const republishedSQL = `
     where r.data ->> 'cause' = 'republish'
       and m.id = any (r.message_ids)`
 
-// erasedSQL finds the event that erased m, which may come at any time. The message refers to it.
+// erasedSQL finds the event that erased message m. That event may be anywhere in the log, but the message's leat-erased
+// header has its position.
 const erasedSQL = `
     select r.position, false as cut
     from leat_core.event(m.id) p
@@ -145,8 +146,8 @@ const erasedSQL = `
     where p.kind = 'message.published'
       and r.kind = 'message.erased'`
 
-// A walk cannot continue at an event that published the message again, or erased it. It starts
-// at the id instead.
+// historySQL reads a page of a message's events. Its scan cannot resume from a republish or erasure event, so with such
+// a cursor it restarts at the message's ID.
 const historySQL = `-- queries.History
 select ` + eventColumns + `
 from (
@@ -296,8 +297,8 @@ func (q *Queries) eachEvent(ctx context.Context, b *beginning, visit func(Event)
 	}
 }
 
-// A run of dead letters has the position of the event that dead-lettered them. The result only
-// shortens a search, so the statement gives up after the nearest runs.
+// deathsSQL finds the position of the event that dead-lettered each message, which is stored in its queue row. The
+// result only shortens a search of the log, so the statement checks just the 100 nearest rows.
 const deathsSQL = `-- queries.deaths
 select m.n,
        d.position

@@ -81,7 +81,7 @@ func TestHistory(t *testing.T) {
 			return id
 		}, "published delivered lease_expired", queries.Ready},
 	} {
-		// One after another, because they share a queue.
+		// The test cases run sequentially, because they share a queue.
 		id := test.act()
 		var events []queries.Event
 		require.Eventually(t, func() bool {

@@ -12,7 +12,8 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// An archive has headers and data as PostgreSQL prints jsonb. This file has the operators that the statements apply to them.
+// Archives store headers and event data in the text format of jsonb. This file reimplements the jsonb operators that
+// the SQL queries use, for queries on archives.
 
 type jsonbObject map[string]json.RawMessage
 

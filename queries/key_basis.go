@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// keyBasis is the array of projections/key_basis.sql.
+// keyBasis is a token that shows whether an application's snapshot of a routing key still matches the key's history.
+// projections/key_basis.sql describes its elements.
 type keyBasis []int64
 
 const keyBasisLength = 4
@@ -18,7 +19,8 @@ func (b keyBasis) String() string {
 	return strings.Join(parts, ".")
 }
 
-// snapshotBasis checks the snapshot of a filter, and returns its basis, or nil if it has none.
+// snapshotBasis validates the filter's snapshot fields, and parses Basis, the snapshot's validity token. It returns nil
+// if there is none.
 func (f KeyFilter) snapshotBasis() (basis keyBasis, err error) {
 	switch {
 	case f.Snapshot == nil && f.Basis != "":

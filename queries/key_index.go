@@ -31,7 +31,7 @@ func (s indexSearch) keyed() bool {
 	return s.dedupID != "" || (s.routingKey != nil && *s.routingKey != "")
 }
 
-// piece is the part of a range that a search reads next.
+// piece is the range of log positions that a search reads next.
 type piece struct {
 	reach
 	indexed   bool                  // the key index covers the piece; otherwise any event may match
@@ -41,7 +41,8 @@ type piece struct {
 const searchIndexSQL = `-- queries.searchIndex
 select p.first, p.last, p.positions from leat_core.search_index($1, $2, $3, $4, $5, $6, $7) p`
 
-// leastIndexed is the number of positions that are scanned without a look at the index, which usually lacks the last ones anyway.
+// leastIndexed is the smallest position range for which the key index is used. Smaller ranges are scanned, as the index
+// usually lacks the newest events anyway.
 const leastIndexed = 1024
 
 // searchIndex returns the first piece of a range, or the last if backwards. The parameter enough limits its candidate

@@ -21,7 +21,7 @@ func (b bench) sql(statement string, args ...any) {
 	require.NoError(b.t, err)
 }
 
-// index brings the key index up to the settled position.
+// index updates the key index as far as open transactions allow.
 func (b bench) index() {
 	b.t.Helper()
 	b.sql(`do $$ begin while leat_core.index_keys(1) loop end loop; end $$`)
@@ -69,7 +69,7 @@ func TestKeyIndexHidesNoEvent(t *testing.T) {
 	b := keyedLog(t)
 	b.order("first", 2000)
 	b.publish("quiet", commands.Message{Payload: []byte("1"), RoutingKey: "hot"})
-	for range 2 { // several pages of one key, and a merge
+	for range 2 { // fill several index pages with one key; the second pass forces a merge
 		b.sql(`select leat.publish_batch('busy', array_fill('1'::text, array[600]), array_fill('hot'::text, array[600]))`)
 		b.index()
 	}
@@ -84,7 +84,7 @@ func TestKeyIndexHidesNoEvent(t *testing.T) {
 	b.index()
 	require.NoError(t, late.Commit(t.Context()))
 
-	b.order("second", 1<<28) // an entry has only the low bits of a position
+	b.order("second", 1<<28) // skip far ahead, because index entries store only a position's low bits
 	b.order("third", 2000)
 	b.index()
 	b.order("last", 2000)
@@ -166,7 +166,8 @@ func TestKeyIndexFollowsTheLog(t *testing.T) {
 	b.nack("mirror", b.poll("mirror", 1), commands.DeadLetterAction, "ann has no money")
 	b.sql(`select leat_core.skip_positions(2000)`)
 
-	// An erasure waits for a step that has read the key, and then removes what that has written.
+	// An erasure waits for an indexing transaction that has read the key, and then removes the index entries that it
+	// wrote.
 	step, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	defer func() { _ = step.Rollback(ctx) }()
@@ -205,7 +206,7 @@ func TestKeyIndexFollowsTheLog(t *testing.T) {
 	requireEntries(`key_term('dropped')`, 1)
 
 	// Retention runs after the first step of two searches. Only the one that has asked for the dropped positions fails.
-	b.publish("busy", numbered(1)...) // not indexed, so this is a step of its own
+	b.publish("busy", numbered(1)...) // this event is not indexed, so the search reads it in a separate step
 	var dropped eventstore.Position
 	_, err = b.Find(ctx, queries.FindFilter{RoutingKey: new("recent"), From: 1}, func(queries.Found) {
 		if dropped > 0 {

@@ -18,7 +18,7 @@ type Lineage struct {
 // Member is a message of a family.
 type Member struct {
 	ID         eventstore.MessageID
-	OriginID   eventstore.MessageID // the message that has its payload; a correction has its own
+	OriginID   eventstore.MessageID // the original message that stores the payload; a correction stores its own
 	ParentID   eventstore.MessageID // 0 for the origin
 	Depth      int                  // 0 for the origin
 	Cause      string               // why it was created: link, dead_letter, redrive, republish or correction
@@ -60,7 +60,8 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 			return q.messageNotFound(ctx, id)
 		}
 		if err == nil {
-			// If the path was too long to be read as a whole, the family begins in its middle.
+			// If the chain of ancestors was too long to read in full, the lineage starts partway down it and is marked
+			// as truncated.
 			l = Lineage{MessageID: id, OriginID: path[len(path)-1].Origin, Truncated: path[len(path)-1].Parent != 0}
 			slices.Reverse(path)
 			err = q.family(ctx, &l, path, eventstore.MessageID(after), limit)
@@ -102,7 +103,7 @@ func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, mo
 				return l, err
 			}
 			m.Events = append(m.Events, page.Events...)
-			more -= max(len(page.Events), familyEvents) // a page may be empty
+			more -= max(len(page.Events), familyEvents) // charge a minimum, so that empty pages also use up the limit
 		}
 		l.Truncated = l.Truncated || m.NextEvents != "" || m.NextCopies != ""
 	}

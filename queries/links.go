@@ -25,7 +25,7 @@ type Link struct {
 type Match struct {
 	Type    string          // all, exact, topic, headers or unmatched
 	Pattern *string         // for the types exact and topic
-	Headers json.RawMessage // for the type headers, as is Mode
+	Headers json.RawMessage // Headers and Mode apply only if Type is "headers"
 	Mode    string          // all or any
 }
 

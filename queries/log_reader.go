@@ -14,20 +14,20 @@ type LogReader struct {
 	queries  *Queries // where the next events are read: the primary or the replica
 	filter   EventsFilter
 	channels []eventstore.ChannelID
-	left     int                   // how many more events it may give
+	left     int                   // how many more events the reader may return
 	all      reach                 // positions that are still to be read
-	to       eventstore.Position   // end of the log when ReadLog was called; the reader gets there once it has settled
+	to       eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
 	held     bool                  // open transactions may hold some events back
-	window   reach                 // positions that are read by one statement with a filter
+	window   reach                 // the range of log positions that one filtered query scans
 	likely   []eventstore.Position // the only events of the window that may match; nil: any
-	indexed  int                   // events that the key index has named so far
-	narrowed bool                  // the window was cheap to read, so the page may continue past it
+	indexed  int                   // number of candidate events that the key index has returned so far
+	narrowed bool                  // the current position range was cheap to scan, so the page may continue past it
 	rows     int                   // how many rows to ask for next
 	most     int                   // bytes that the next chunk may have
-	message  *beginning            // the message of the filter
+	message  *beginning            // the message whose events the filter selects, if any
 	named    cursor                // the last event read from that message's history
-	restore  *Event                // a log.restored event that the filter excludes, and the follower has yet to get
-	row      eventRow              // memory for all rows
+	restore  *Event                // a pending log.restored event, which a tailing reader gets despite its filter
+	row      eventRow              // scan buffer, reused for every row
 }
 
 // reach is a range of positions from low to high, both inclusive.
@@ -100,7 +100,8 @@ func (r *LogReader) Complete() bool {
 // Settled is the last position that the reader reads for now.
 func (r *LogReader) Settled() eventstore.Position { return r.all.high }
 
-// Extend moves the end of the reader's range to a newer settled position.
+// Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
+// events.
 func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) error {
 	r.all.high = max(r.all.high, settled)
 	if r.filter.To > 0 {
@@ -200,7 +201,8 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	return err
 }
 
-// openIndexed skips to the first candidate event of a piece, and makes its candidates the window.
+// openIndexed skips to the first candidate event that the key index returned in p, and restricts the next reads to
+// those candidates.
 func (r *LogReader) openIndexed(p piece) {
 	switch {
 	case len(p.positions) == 0 && r.filter.Backwards:

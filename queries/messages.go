@@ -66,9 +66,9 @@ type MessagesFilter struct {
 	State      State     // "" selects all messages in the queue
 	Reason     string    // of Dead messages, one of eventstore.DeathReasons; "" selects all
 	Detail     *string   // of Dead messages: reason that the last consumer gave, or "" for none; nil selects all
-	ErrorClass *string   // like Detail, but for the error class
-	DiedAfter  time.Time // of Dead messages; inclusive; zero selects all
-	DiedBefore time.Time // of Dead messages; exclusive; zero selects all
+	ErrorClass *string   // selects dead letters by their error class
+	DiedAfter  time.Time // earliest time of dead-lettering, inclusive; zero selects all
+	DiedBefore time.Time // latest time of dead-lettering, exclusive; zero selects all
 	RoutingKey *string   // nil selects all
 	AsOf       *Moment   // nil means now
 	Cursor     string    // from an earlier page
@@ -78,10 +78,9 @@ type MessagesFilter struct {
 	WithPayload bool // equivalent to setting Payload to WholePayload
 }
 
-// messagesSQL reads the first runs after the cursor, as many as the page has rows, and the
-// runs around the cursor. No other run can have a message of the page. It reads the runs of
-// each state from an index. Two kinds of runs have no index in the order of ids, so all that
-// the queue has are read: runs in flight, and waiting runs of FIFO queues.
+// messagesSQL reads a page of a queue's messages, which are stored in runs (rows that hold several messages). It needs
+// only the runs that straddle the cursor, and as many following runs as the page has rows. Each state is read from an
+// index. In-flight runs and the waiting runs of FIFO queues have no index in ID order, so all of them are read.
 const messagesSQL = `-- queries.Messages
 with runs as (
     (
@@ -123,8 +122,8 @@ with runs as (
     (select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + ` and ` + aheadSQL + `)
 )` + messagesOfRunsSQL + pageOfMessagesSQL
 
-// keyMessagesSQL is the same for one routing key. Waiting messages of a key have an index
-// in the order of ids; mixed runs are searched.
+// keyMessagesSQL reads a page of a queue's messages for one routing key. The key's waiting messages are indexed in ID
+// order. Rows that hold several keys have to be scanned.
 const keyMessagesSQL = `-- queries.keyMessages
 with runs as (
     (
@@ -175,8 +174,8 @@ const (
 	waitingSQL     = `coalesce($4::smallint, ` + sqlReady + `) < ` + sqlInFlight + ` and ` + inStateSQL
 )
 
-// causeSQL selects dead letters by the reason, the detail and the error class in $7. Without one of the last two, a
-// dead letter has the text "" there.
+// causeSQL filters dead letters by the reason, detail and error class in $7. A missing detail or error class is
+// compared as "".
 const causeSQL = `(($7::text[])[1] is null or cause ->> 'reason' = ($7::text[])[1])
       and (($7::text[])[2] is null or leat_core.has_detail(cause, ($7::text[])[2]))
       and (($7::text[])[3] is null or coalesce(cause ->> 'errorClass', '') = ($7::text[])[3])`
@@ -187,7 +186,7 @@ const (
 	inStateSQL = `($4::smallint is null or $4 = ` + stateSQL + `)`
 )
 
-// The runs around the cursor, and the runs after it.
+// Conditions for queue rows whose message IDs straddle the cursor, and for those that start after it.
 const (
 	aroundSQL = `$2::bigint > 0 and r.first_id <= $2 and r.ids[cardinality(r.ids)] > $2`
 	aheadSQL  = `r.first_id > $2 order by r.first_id limit $3`

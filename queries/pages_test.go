@@ -35,7 +35,7 @@ func TestPagesAreWhole(t *testing.T) {
 	}
 }
 
-// stir leaves messages in every state, in overlapping runs.
+// stir leaves messages in every state, in queue rows whose ID ranges overlap.
 func stir(b bench, queue string) {
 	b.t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))

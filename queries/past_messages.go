@@ -14,7 +14,7 @@ import (
 
 // PastFilter selects a channel's past messages, as a republish does. Unset fields match everything.
 type PastFilter struct {
-	Channel              string              // stands for the last channel of that name
+	Channel              string              // if the name was reused, the most recent channel that had it
 	From, To             eventstore.Position // positions of the messages' events, both inclusive
 	FromOffset, ToOffset *eventstore.Offset  // stream offsets, both inclusive
 	Since, Until         time.Time           // Since is inclusive, Until is exclusive

@@ -11,8 +11,9 @@ import (
 	"leat/eventstore"
 )
 
-// Each channel.altered event has the whole policy. These events began or ended a pause, or are the first that the log has.
-// Declarations are looked up by their position, because temporary queues put some into every partition.
+// pausesSQL finds the events that paused or resumed queues, and each queue's first settings event. It compares
+// consecutive events, since each channel.altered has the whole policy. Declarations are looked up by position, because
+// temporary queues leave declarations in every log partition.
 const pausesSQL = `-- queries.pauses
 select a.channel_id,
        a.position,
@@ -89,8 +90,8 @@ func changes(all []pause) (list []pause) {
 	return list
 }
 
-// addPauses adds the events that paused or resumed the queue while the message was in it, and the pause that
-// it came into. pauses has them in order.
+// addPauses adds to a message's history the events that paused or resumed its queue while it was there, and any pause
+// already in effect when it arrived. pauses must be in order.
 func (r *relative) addPauses(pauses []pause) {
 	begin, end := eventstore.Position(r.ID), eventstore.Position(math.MaxInt64)
 	switch r.State {

@@ -18,9 +18,9 @@ const streamIDSQL = `-- queries.streamID
 select f.channel_id
 from leat_core.find_start($1) f`
 
-// The oldest message that was not committed is at
-// the lowest position of all partitions, or at the beginning of the stream. If this message
-// is a copy, the row of its batch may begin at a lower offset.
+// pointColumnsSQL selects a replication point's state, with the age of its oldest uncommitted message. That message is
+// at the lowest offset of all partitions, or at the start of the stream. If it is a copy, it shares a log row with
+// other copies, and that row may begin at a lower offset.
 const pointColumnsSQL = `
 select c.name,
        p.name,
@@ -134,9 +134,9 @@ func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset 
 
 // PointAlignment is the result of comparing a point with its read model.
 type PointAlignment struct {
-	Response   domain.Alignment    // for the projector
+	Response   domain.Alignment    // the response to send to the projector
 	ResetTo    *eventstore.Offset  // where the caller has to move the point first; nil if it stays
-	Generation eventstore.Position // of the point that was compared
+	Generation eventstore.Position // the point's generation (which a reset changes) at the time of the comparison
 }
 
 // PointAlignment compares a point with the offsets that its read model has stored.

@@ -10,7 +10,7 @@ import (
 	"leat/eventstore"
 )
 
-// Projection is a generation of an asynchronous projection.
+// Projection is the status of one generation (build) of an asynchronous projection.
 type Projection struct {
 	Name           string
 	Generation     int

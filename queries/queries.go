@@ -38,7 +38,7 @@ type Queries struct {
 	replica *eventstore.Replica // nil: there is none
 	standby *Queries            // Queries that read the replica; nil if there is none, or if these are the replica's
 
-	// DeadLetterGroups first samples groupLook runs, and then reads as many as fit into groupTime.
+	// DeadLetterGroups first samples groupLook queue rows, and then reads as many as it can within groupTime.
 	groupLook int
 	groupTime time.Duration
 }

@@ -102,7 +102,8 @@ func TestChannelPages(t *testing.T) {
 	}
 }
 
-// A copy has an age, although no event has its id as position.
+// OldestReadyAge also works for a routed copy, whose ID, unlike that of a published message, is not the position of an
+// event.
 func TestOldestReadyCopy(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -167,7 +168,7 @@ func TestPagesAreStable(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
-	// Overlapping runs: every third message belongs to the same run, by its key.
+	// Every third message has the same key and so shares a queue row, which makes the rows' ID ranges overlap.
 	messages := numbered(60)
 	for i := range messages {
 		messages[i].RoutingKey = string(rune('a' + i%3))
@@ -184,7 +185,7 @@ func TestPagesAreStable(t *testing.T) {
 			break
 		}
 		filter.Cursor = next
-		// The messages of the first page are removed, which splits runs.
+		// Acking the messages of the first page splits the queue rows that hold them.
 		b.ack("q", b.poll("q", 2))
 	}
 	require.True(t, slices.IsSorted(seen))
@@ -212,7 +213,7 @@ func TestPagesAreBounded(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, bare, 12)
 
-	// Headers count, too.
+	// Headers also count toward a page's size limit.
 	b.declare("headers", commands.ChannelSpec{})
 	heavy := commands.Message{Payload: []byte("1"), Headers: []byte(`{"h":"` + random(32_000) + `"}`)}
 	b.publish("headers", slices.Repeat([]commands.Message{heavy}, 400)...)
@@ -223,7 +224,7 @@ func TestPagesAreBounded(t *testing.T) {
 
 	events, next, err := b.Events(t.Context(), queries.EventsFilter{Channel: "q"})
 	require.NoError(t, err)
-	require.Len(t, events, 9) // including the declaration
+	require.Len(t, events, 9) // the count includes the channel.declared event
 	require.NotEmpty(t, next)
 }
 
@@ -263,7 +264,7 @@ func TestDeadLetters(t *testing.T) {
 		require.NotNil(t, dead[i].DiedAt)
 		require.NotEmpty(t, dead[i].Payload)
 	}
-	// The log has the same messages.
+	// Rebuilding the views from the log yields the same dead letters.
 	_, err = b.pool.Exec(t.Context(), "select leat_core.lose_views()")
 	require.NoError(t, err)
 	_, err = b.pool.Exec(t.Context(), "select leat_core.rebuild_views()")
@@ -285,7 +286,7 @@ func TestDeadLetters(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, none)
 
-	// The count ends when its time is over, and says so.
+	// Counting stops at its time limit, and reports that the result is incomplete.
 	for within, want := range map[time.Duration]int64{0: 1, time.Hour: 3} {
 		b.SetGroupLook(1, within)
 		groups, err := b.DeadLetterGroups(t.Context(), queries.DeadLetterGroupsFilter{})

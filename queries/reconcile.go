@@ -16,20 +16,20 @@ import (
 const (
 	reconcileWindow      = 1 << 16   // positions that one statement searches for messages
 	reconcileWindows     = 16        // search statements per page
-	reconcileMessages    = 30_000    // messages checked per page; the last window may add more
+	reconcileMessages    = 30_000    // messages checked per page; the last search statement may exceed this
 	reconcileDifferences = 10_000    // differences per page; the last batch may add more
 	reconcileWork        = 1_000_000 // messages visited per page while following effects
 )
 
 // ReconcileFilter selects the messages to check, and says what is expected of them.
 type ReconcileFilter struct {
-	Source, Target string              // names; they include deleted channels that had the name
-	From, To       eventstore.Position // when messages came to Source, inclusive
-	Since, Until   time.Time           // the same as times: Since inclusive, Until exclusive
+	Source, Target string              // channel names, which also match deleted channels of the same name
+	From, To       eventstore.Position // inclusive range of log positions at which the messages entered Source
+	Since, Until   time.Time           // when the messages entered Source: Since inclusive, Until exclusive
 	Match          *spec.Match         // selects among the messages of Source; nil selects all
 	Within         *time.Duration      // deadline for a message's effect, after which it is missing or late; nil: none
 	AtLeastOne     bool                // do not report messages with more than one effect
-	Via            []string            // the only other channels to follow; nil follows all
+	Via            []string            // the intermediate channels to follow between Source and Target; nil follows all
 	Cursor         string              // Next of the previous page
 	// MayRead reports whether the result may reveal a channel. Hidden channels are still followed. nil allows all.
 	MayRead func(channel string) bool
@@ -40,7 +40,7 @@ type ReconcileFilter struct {
 type Reconciliation struct {
 	Messages, Matched       int64
 	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
-	Apart                   []ReconciledApart   // in the order of reasons and channels
+	Apart                   []ReconciledApart   // counts of messages exempt from the check, sorted by reason and channel
 
 	From, To eventstore.Position // the range of positions that all pages together cover
 	Reached  eventstore.Position // the pages so far cover the period up to here
@@ -55,7 +55,7 @@ type ReconciledMessage struct {
 	ID      eventstore.MessageID
 	At      time.Time
 	State   State
-	Effects []eventstore.MessageID // the first 10
+	Effects []eventstore.MessageID // the first 10 messages that it caused in the target channel
 	Took    time.Duration          // time until the first effect
 }
 
@@ -139,7 +139,8 @@ func (q *Queries) beginReconcile(ctx context.Context, f *ReconcileFilter) (c rec
 	return c, err
 }
 
-// requireChannels refuses a name that no channel has had. Only an archive has to list all its channels for that.
+// requireChannels rejects a name that no channel has ever had. With a database it looks up each name; with only an
+// archive it has to list all channels.
 func (q *Queries) requireChannels(ctx context.Context, names []string) (err error) {
 	var archived []ChannelName
 	if q.pool == nil {
@@ -157,7 +158,7 @@ func (q *Queries) requireChannels(ctx context.Context, names []string) (err erro
 	return err
 }
 
-// beginsAtDrop reports whether it is retention that makes a period begin at low.
+// beginsAtDrop reports whether the period to check starts at low only because retention has dropped the earlier events.
 func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventstore.Position) (bool, error) {
 	if f.From > 0 || low <= 1 {
 		return false, nil
@@ -166,7 +167,7 @@ func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventst
 	if err != nil {
 		return false, err
 	}
-	if first == low { // a time resolves to an event, and positions before the first event may be unused or be IDs of copies
+	if first == low { // the period starts at the oldest retained event; lower positions may be unused or be IDs of copies
 		return begin > 1, nil
 	}
 	if err = s.checkRetained(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
@@ -199,8 +200,8 @@ type reconciler struct {
 	*ReconcileFilter
 	selects matching.Filter // nil selects all
 	cursor  reconcileCursor
-	tiers   []effectTier // in the order of their positions
-	nearby  []arrival    // messages that were published to the target among those of the page, in order
+	tiers   []effectTier // the archive and the live log, in position order
+	nearby  []arrival    // the target channel's messages published within this page's positions, in order
 	work    int
 	page    Reconciliation
 }

@@ -18,7 +18,7 @@ func (a *archivedLog) horizon() (horizon, error) {
 	return horizon{Judged: end, Seen: a.end, Now: at.UnixMicro()}, err
 }
 
-// archivedEffectLog is the effectLog of an archive.
+// archivedEffectLog reads the events for a reconciliation from an archive. It implements effectLog.
 type archivedEffectLog struct {
 	archive *archive.Snapshot
 	reach
@@ -79,7 +79,7 @@ func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*
 	for i, n := range nodes {
 		ids[i] = n.id
 	}
-	var last eventstore.Position // Naming visits an event once for each of its messages
+	var last eventstore.Position // for deduplication: the archive returns an event once per message in it
 	return a.archive.Naming(ids, a.high, func(_ eventstore.MessageID, e *wire.Event) bool {
 		if e.Position != last && e.Channel == c.name && changeStates[eventstore.Kind(e.Kind)] != "" {
 			visit(fromWire(e))

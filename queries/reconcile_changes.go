@@ -7,8 +7,8 @@ import (
 	"leat/eventstore"
 )
 
-// A history finds the events of one message. These statements use the same two indexes for many messages at once, and read
-// each event once for all of them.
+// These statements find the events of many messages at once, and read each event only once. They use the same two
+// indexes as the history query for a single message.
 
 // changeColumns are the columns of the events e that eachChange reads. The last one is for nearChangesSQL.
 const changeColumns = `
@@ -19,7 +19,7 @@ select e.position,
        case when e.kind <> 'message.dead_lettered' then e.data end,
        null::bigint[]`
 
-// isChangeSQL selects the kinds of changeStates.
+// isChangeSQL selects a channel's events whose kinds are listed in changeStates.
 // kinds: leaves + message.dead_lettered + message.recovered + message.routed
 const isChangeSQL = `
       and (e.position between $1 and $2 or e.position < 0)
@@ -48,8 +48,8 @@ select 0, 'message.acked', array_agg(e.message_ids[1]), null, null, array_agg(e.
 from changes e
 where e.lone`
 
-// lateChangesSQL reads the events that name messages from $4 to $5 from the index events_late. Unless some of them are open ($6),
-// it does so only if the channel has republishes.
+// lateChangesSQL uses the index events_late to find events that came long after the messages with IDs $4 to $5. If all
+// those messages are already finished ($6 is false), it searches only if the channel has republishes.
 const lateChangesSQL = `-- queries.lateChanges` + changeColumns + `
 from (
     select e.*

@@ -8,7 +8,7 @@ import (
 	"leat/eventstore"
 )
 
-// reconcileCursor has what the first page has fixed, and the place of the next page.
+// reconcileCursor holds the range and cutoff that a reconciliation's first page chose, and where the next page starts.
 type reconcileCursor struct {
 	horizon
 	From    eventstore.Position  `json:"f"`
@@ -18,7 +18,7 @@ type reconcileCursor struct {
 	After   eventstore.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
 }
 
-// lastPosition leaves room for the distances that are added to the positions of a cursor.
+// lastPosition is the highest position allowed in a cursor, low enough that adding to it cannot overflow.
 const lastPosition = 1 << 62
 
 func (c *reconcileCursor) String() string {

@@ -21,7 +21,7 @@ type horizon struct {
 	Behind string              `json:"b,omitempty"`
 }
 
-// The reasons why a horizon may stop short of the end of the log.
+// The reasons why a reconciliation may stop short of the end of the log.
 const (
 	behindTransaction = "transaction"
 	behindProjection  = "projection"
@@ -40,7 +40,8 @@ where p.name = 'causes' and p.state = 'live'`
 const timeAtSQL = `-- queries.timeAt
 select coalesce((select e.at from leat_core.events_before($1, 1) e), $2)`
 
-// liveHorizon waits a moment for open transactions, and then takes what has settled.
+// liveHorizon chooses a reconciliation's cutoff. It waits briefly for open transactions, and then takes the position up
+// to which the log is final.
 func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
 	_, drawn, now, err := q.now(ctx)
 	if err != nil {
@@ -69,7 +70,7 @@ func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
 	return h, err
 }
 
-// limitToIndex moves a horizon back if the "causes" projection lags too far behind it.
+// limitToIndex moves a reconciliation's cutoff back if the "causes" projection lags too far behind it.
 func (q *Queries) limitToIndex(ctx context.Context, h *horizon) error {
 	var indexed eventstore.Position
 	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(nil, &indexed); err != nil {

@@ -12,7 +12,8 @@ import (
 	"leat/eventstore"
 )
 
-// logPart is a closed partition, or some active ones. A statement that is planned for it opens no others.
+// logPart is a position range within one closed (no longer written) log partition, or within the active ones. A query
+// planned for that range opens no other partitions.
 type logPart struct {
 	reach
 	late        []eventstore.ChannelID // the channels that have entries in events_late; nil: any
@@ -32,7 +33,7 @@ func (q *Queries) logParts(ctx context.Context, r reach) ([]logPart, error) {
 	}, logPartsSQL, r.low, r.high)
 }
 
-// liveEffectLog is the effectLog of PostgreSQL.
+// liveEffectLog reads the events for a reconciliation from PostgreSQL. It implements effectLog.
 type liveEffectLog struct {
 	q *Queries
 	reach
@@ -40,7 +41,7 @@ type liveEffectLog struct {
 	parts      []logPart
 	generation int
 	indexed    eventstore.Position                             // leat.message_causes covers the effects up to here
-	recent     map[eventstore.MessageID][]eventstore.MessageID // the effects after that position, by cause
+	recent     map[eventstore.MessageID][]eventstore.MessageID // effects not yet in leat.message_causes, keyed by their cause
 	channels   map[eventstore.ChannelID]*channelLife
 }
 
@@ -64,7 +65,7 @@ from leat.events e
 where e.position between $1 and $2 and e.kind = 'message.published' and e.data ? 'causedBy'`
 
 func (l *liveEffectLog) readRecent(ctx context.Context, r reach) error {
-	// The projection may be further back than at the first page: on a replica, or after a rebuild.
+	// The "causes" projection may lag more now than when the first page was read: on a replica, or after a rebuild.
 	if end, err := l.q.endOfEvents(ctx, r, 2*unindexedEvents); err != nil || end < r.high {
 		if err == nil {
 			err = indexChanged()
@@ -123,7 +124,8 @@ func (l *liveEffectLog) each(ctx context.Context, targets []any, visit func(), s
 	return err
 }
 
-// Most published messages need no data here, and turning it into text would cost more than all other columns.
+// arrivalColumns selects the columns of publish and copy events. It returns the data column only where needed, because
+// converting it to text costs more than all other columns.
 const arrivalColumns = `
 select e.position,
        e.at,
@@ -142,7 +144,8 @@ where e.position between $1 and $2
   and e.kind in ('message.published', 'message.copied')
 order by e.position`
 
-// The subquery keeps the planner from estimating each position. The "or" excludes partitions, as in leat_core.is_active.
+// arrivalsAtSQL reads publish and copy events at given positions. The subquery keeps the planner from estimating each
+// position. The condition with "or" is for partition pruning, as in leat_core.is_active.
 const arrivalsAtSQL = `-- queries.arrivalsAt` + arrivalColumns + `
 where e.position = any ((select $3::bigint[])::bigint[])
   and (e.position between $1 and $2 or e.position < 0)
@@ -153,7 +156,7 @@ const nextEventSQL = `-- queries.nextEvent
 select coalesce((select e.position from leat_core.next_event($1::bigint) e), $2)`
 
 func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (eventstore.Position, error) {
-	if r.high-r.low >= reconcileWindow { // the rollover of a partition skips millions of positions
+	if r.high-r.low >= reconcileWindow { // jump to the next event: starting a new log partition skips millions of positions
 		if err := l.q.pool.QueryRow(ctx, nextEventSQL, r.low, r.high).Scan(&r.low); err != nil {
 			return 0, err
 		}
@@ -282,7 +285,8 @@ func (l *liveEffectLog) causes(ctx context.Context, ids []eventstore.MessageID, 
 	return claims, err
 }
 
-// A channel counts as deleted from its event on, which the index events_rare has.
+// channelLifeSQL reads a channel's name and kind, and whether it was already deleted at position $2. It finds the
+// channel.deleted event through the index events_rare.
 const channelLifeSQL = `-- queries.channelLife
 select c.name,
        c.kind = 'exchange',

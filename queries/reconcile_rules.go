@@ -25,16 +25,16 @@ type effectNode struct {
 	channel   *channelLife
 	state     State
 	changed   eventstore.Position // the event that has set the state
-	end       eventstore.Position // after it, only a republish can name the message
+	end       eventstore.Position // after this position, the message can have no events except republishes
 	lost      bool                // a full queue has evicted it
 	died      bool                // it left its queue as a dead letter, without a user's action
 	byHand    bool                // a user has redriven or corrected it
-	unsettled bool                // it has a child beyond the horizon
+	unsettled bool                // the message has a copy or effect after the reconciliation's cutoff
 
 	cut     bool       // not all descendants were followed
-	effects []effectOf // the first effects, in order
-	open    excuse     // the best excuse among descendants that are still in progress
-	stopped excuse     // the best excuse among descendants that have stopped
+	effects []effectOf // the first messages that it caused in the target channel, by ID
+	open    excuse     // strongest reason for having no effect yet, among descendants still in progress
+	stopped excuse     // strongest reason for having no effect, among descendants that have stopped
 }
 
 // effectOf is an effect that was found in the target channel.
@@ -58,11 +58,12 @@ func effectNodeOf(m *arrival, c *channelLife) effectNode {
 type change struct {
 	position eventstore.Position
 	kind     eventstore.Kind
-	reason   string                // why they were purged or copied
-	made     []eventstore.Position // the events of their copies, or of the correction
+	reason   string                // why the event's messages were purged or copied
+	made     []eventstore.Position // positions of the events that created the messages' copies or correction
 }
 
-// changeStates has the kinds of changes, with the state that each leads to. message.routed changes none in a queue.
+// changeStates maps event kinds to the resulting message state. message.routed does not change the state of a message
+// in a queue.
 // kinds: leaves + message.dead_lettered + message.recovered + message.routed
 var changeStates = map[eventstore.Kind]State{
 	eventstore.MessageAcked: Acked, eventstore.MessageDiscarded: Discarded, eventstore.MessagePurged: Purged,
@@ -91,7 +92,7 @@ func changeOf(e *Event) change {
 	return c
 }
 
-// apply gives the same result for any order of the changes.
+// apply updates the message's state from an event. The result does not depend on the order of the calls.
 func (n *effectNode) apply(c *change, judged eventstore.Position) {
 	n.unsettled = n.unsettled || slices.ContainsFunc(c.made, func(p eventstore.Position) bool { return p > judged })
 	if c.position > judged {
@@ -106,7 +107,7 @@ func (n *effectNode) apply(c *change, judged eventstore.Position) {
 	case Acked, Discarded, Purged, Redriven:
 		n.end, n.lost, n.died = c.position, c.reason == "queue_full", c.reason == "retention"
 	case Expired:
-		n.end = c.position + nearPositions // the same transaction may dead-letter it
+		n.end = c.position + nearPositions // the transaction that expired the message may also dead-letter it
 	default:
 	}
 }
@@ -154,7 +155,8 @@ func (n *effectNode) ownRank() excuseRank {
 	}
 }
 
-// finish sets the message's own excuses, after its last change. They reveal nothing about a hidden channel.
+// finish records the message's own reasons for having no effect, once all its events are applied. They reveal nothing
+// about a channel that is hidden from the caller.
 func (n *effectNode) finish(hidden bool) {
 	if n.channel.deleted && (n.state == waiting || n.state == Dead || n.state == Streamed) {
 		n.state = Deleted
@@ -166,7 +168,7 @@ func (n *effectNode) finish(hidden bool) {
 		return excuse{rank, n.channel.name}
 	}
 	switch rank := n.ownRank(); {
-	case n.unsettled: // this excuse applies even after the deadline
+	case n.unsettled: // a copy or effect exists after the cutoff: in progress, even past the deadline
 		n.stopped = here(underWay)
 	case rank == underWay:
 		n.open = here(rank)

@@ -15,7 +15,7 @@ type effectLog interface {
 	// arrivals visits, in order, the events that publish or copy messages to the channels of some names. It reads a window at
 	// the beginning of a range, and returns where that ends. With content, the events have their keys and headers.
 	arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (last eventstore.Position, err error)
-	// arrivalsAt visits such events at some positions, which are in order.
+	// arrivalsAt visits the publish and copy events at the given sorted positions.
 	arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error
 	// causes returns up to limit cause-effect pairs whose cause is one of the sorted ids.
 	causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error)
@@ -24,11 +24,11 @@ type effectLog interface {
 	changes(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error
 	// channelOf returns the channel of a message, and the same pointer for each of its messages.
 	channelOf(ctx context.Context, m *arrival) (*channelLife, error)
-	// unchanged returns an error if events or claims may have been removed while they were read.
+	// unchanged returns an error if events or cause-effect pairs may have been removed while they were read.
 	unchanged(ctx context.Context) error
 }
 
-// effectTier is an effectLog with its range.
+// effectTier is a storage tier (the archive or the live log) with the range of positions that it covers.
 type effectTier struct {
 	effectLog
 	reach
@@ -39,7 +39,7 @@ type claim struct{ cause, effect eventstore.MessageID }
 
 // channelLife is a channel from its declaration to its deletion.
 type channelLife struct {
-	id                eventstore.ChannelID // 0: only an archive knows it
+	id                eventstore.ChannelID // 0 if the channel exists only in an archive
 	name              string
 	exchange, deleted bool
 }
@@ -52,7 +52,7 @@ type arrival struct {
 	channelName string // archives identify channels by name
 	channelID   eventstore.ChannelID
 	inStream    bool
-	unknown     bool // the filter needs the headers of its origin, which has left the log
+	unknown     bool // the filter cannot be evaluated: the original's headers are no longer in the log
 }
 
 // eachArrival visits the messages that an event brings into its channel, with their origins and routing keys.
@@ -99,7 +99,8 @@ func effectTiers(ctx context.Context, s source, r reach, judged eventstore.Posit
 	return []effectTier{{l, r}}, err
 }
 
-// tierAt returns the tier of a position. The first and the last one also get the positions beyond their ranges.
+// tierAt returns the storage tier (archive or live log) that covers a position. Positions outside all ranges go to the
+// first or last tier.
 func (r *reconciler) tierAt(p eventstore.Position) effectTier {
 	if p <= r.tiers[0].high {
 		return r.tiers[0]
@@ -187,7 +188,7 @@ func (r *reconciler) selectFrom(e *Event, messages []arrival, copies map[eventst
 	return messages
 }
 
-// filteredCopy is a copy that waits for the headers of its origin.
+// filteredCopy is a copy that cannot be filtered until the headers of its original are loaded.
 type filteredCopy struct {
 	arrival
 	key     string

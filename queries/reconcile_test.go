@@ -244,7 +244,8 @@ func TestReconcile(t *testing.T) {
 			leat_core.declare_channel('shop', 'exchange', 'topic', '{}', 'test');
 		select leat.declare_link('to-invoices', 'invoices'), leat.declare_link('shop', 'eu', 'topic', 'eu.#')`)
 
-	// The first checks have no projection yet. The full test tells each story without its pause too.
+	// The first checks run before the "causes" projection is built. The full test also repeats each scenario without
+	// the pause that starts a new log partition.
 	orders, partitions := map[string]eventstore.MessageID{}, 0
 	for round := range storyRounds() {
 		for _, s := range orderStories {
@@ -275,7 +276,8 @@ func TestReconcile(t *testing.T) {
 	b.checkBounds(everything)
 	b.checkBadRequests()
 
-	// A short period opens no partition but those of its messages, also if one of them is still dead.
+	// Reconciling a short period reads only the log partitions of its messages, even if one of those is still a dead
+	// letter.
 	dbtest.BlockPartition(t, b.pool, partitions+2)
 	require.Equal(t, "matched", b.of(orders["billed"], queries.ReconcileFilter{}))
 	require.Equal(t, "dead in orders", b.of(orders["dead"], queries.ReconcileFilter{}))
@@ -320,7 +322,7 @@ func (b books) checkOptions(orders map[string]eventstore.MessageID) {
 	}
 }
 
-// checkFilters has sources of each kind: an exchange, a queue of copies, and a stream.
+// checkFilters tests filters on each kind of source channel: an exchange, a queue of copies, and a stream.
 func (b books) checkFilters() {
 	ids := b.publish("shop",
 		commands.Message{RoutingKey: "eu.de", Payload: []byte("1"), Headers: json.RawMessage(`{"paid":true}`)},
@@ -354,7 +356,8 @@ func (b books) checkFilters() {
 	}
 }
 
-// The settled position may lie between the ack of a transaction and its invoice.
+// An unrelated open transaction can put the reconciliation's cutoff between a handler's ack and the invoice that it
+// publishes in the same transaction. The order then counts as in progress.
 func (b books) checkOpenTransaction() {
 	ctx := b.t.Context()
 	order := b.send("orders")

@@ -22,10 +22,10 @@ var walkSize = 100_000
 type effectWalk struct {
 	*reconciler
 	sources []effectNode                         // the batch's source messages, in order
-	nodes   map[eventstore.MessageID]*effectNode // all but the messages of the target
+	nodes   map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
 	edges   []effectEdge
-	next    []*effectNode // the next generation
-	full    bool          // it has left out descendants for lack of room
+	next    []*effectNode // the messages to visit at the next depth
+	full    bool          // the traversal hit its size limit and omitted descendants
 }
 
 type effectEdge struct{ parent, child *effectNode }
@@ -77,7 +77,8 @@ func (w *effectWalk) expand(ctx context.Context, generation []*effectNode) error
 	return w.addEffects(ctx, generation)
 }
 
-// readChanges applies their events to messages. It returns the positions of the events that have copied or corrected them.
+// readChanges reads the messages' events and updates their states. It returns the positions of the events that copied
+// or corrected them.
 func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) (made []eventstore.Position, err error) {
 	byChannel := map[*channelLife][]*effectNode{}
 	for _, n := range generation {
@@ -90,7 +91,7 @@ func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) 
 				eachNamed(e, nodes, func(n *effectNode) {
 					if what.position == 0 {
 						what = changeOf(e)
-						if w.full = w.full || len(made) > 2*walkSize; !w.full { // an event may come twice
+						if w.full = w.full || len(made) > 2*walkSize; !w.full { // twice the limit, because an event may be visited twice
 							made = append(made, what.made...)
 						}
 					}
@@ -192,7 +193,7 @@ func (w *effectWalk) readClaims(ctx context.Context, generation []*effectNode) (
 		claims = append(more, claims...)
 	}
 	if w.full = len(claims) > w.room(); w.full && len(w.edges) == 0 && len(generation) > 1 {
-		return nil, nil // the batch is too large, so nothing of this walk is used
+		return nil, nil // the batch is too large, and will be retried with fewer messages
 	}
 	slices.SortFunc(claims, func(a, b claim) int { return cmp.Compare(a.effect, b.effect) })
 	for n := len(claims); n > 0 && eventstore.Position(claims[n-1].effect) > w.cursor.Judged; n-- {

@@ -71,7 +71,7 @@ order by s.n`
 func (q *Queries) channelStates(ctx context.Context, events []catalogEvent) ([]Channel, error) {
 	var states []string
 	for _, e := range events {
-		if e.hasChannelState() { // a missing state defaults to FIFO, because other modes read circuit settings as zero
+		if e.hasChannelState() { // default to FIFO, the only mode whose circuit settings do not decode as zero
 			states = append(states, cmp.Or(string(e.before.data), `{"mode": "fifo"}`), string(e.after.data))
 		}
 	}

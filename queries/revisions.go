@@ -39,8 +39,8 @@ var revisionEvents = map[string][]string{
 	"config":   {"config.applied"},
 }
 
-// Events hold an object's whole state, so a revision is the difference from the object's previous event.
-// If retention has dropped that of a channel, a snapshot has it.
+// Events hold an object's whole state, so a revision is the difference from the object's previous event. If retention
+// has dropped a channel's previous event, its state comes from a snapshot.
 const revisionsSQL = `-- queries.Revisions
 with page as materialized (
     select e.position, e.at, e.actor, e.kind, e.channel_id, e.data, split_part(e.kind::text, '.', 1) as noun

@@ -21,7 +21,7 @@ const (
 type Runaway struct {
 	Last     eventstore.MessageID
 	Steps    int           // number of steps examined
-	Took     time.Duration // time that these steps took
+	Took     time.Duration // time that the examined part of the chain took
 	Channels []string      // names of the channels that the chain passed through
 }
 

@@ -15,7 +15,8 @@ type source interface {
 	ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error)
 	// beginnings returns how each message entered its channel, in any order, omitting unknown messages.
 	beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error)
-	// effectIndex returns a way to find the effects of messages, for one query. Unless complete, it may miss some.
+	// effectIndex returns a function, valid for one query, that finds the messages caused by given messages. If
+	// complete is false, the index lags too far behind the log and the function may miss some.
 	effectIndex(ctx context.Context) (find effectFinder, complete bool, err error)
 	// notFound returns the error for a message that the source does not have.
 	notFound(ctx context.Context, id eventstore.MessageID) error
@@ -31,7 +32,8 @@ type source interface {
 
 	// familyEvents returns the events of messages, by message and position. Beyond limit, it may leave out those of a message.
 	familyEvents(ctx context.Context, list []beginning, limit int) ([]familyEvent, error)
-	// copies returns the first copies that routes have made, by route and id, without the known ones.
+	// copies returns the first copies that the given routing events made, sorted by event and ID, excluding the known
+	// IDs.
 	copies(ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]beginning, error)
 	// pauses returns for each message at least those events of its queue that began or ended a pause, in order.
 	pauses(ctx context.Context, list []beginning) ([][]pause, error)
@@ -40,8 +42,8 @@ type source interface {
 	channelNames(ctx context.Context) ([]ChannelName, error)
 	// findRange returns the positions that a search covers.
 	findRange(ctx context.Context, f *EventsFilter) (reach, error)
-	// findHits searches the end of a range, and returns where it began. The newest hit is first. Beyond limit, it may leave
-	// hits out.
+	// findHits searches the newest part of a position range, and returns the lowest position searched. Hits are sorted
+	// newest first. Those beyond limit may be omitted.
 	findHits(ctx context.Context, f *FindFilter, all reach, limit int) (hits []hit, low eventstore.Position, err error)
 	// checkRetained returns an error if the source has lost a position.
 	checkRetained(ctx context.Context, p eventstore.Position) error

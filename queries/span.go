@@ -14,7 +14,7 @@ import (
 // takes a tenth of a second.
 const (
 	windowEvents  = 50_000 // when scanning the whole log
-	windowBatches = 10_000 // when scanning a channel's batch events
+	windowBatches = 10_000 // when scanning only one channel's events that have lists of message IDs
 )
 
 const endsSQL = `-- queries.ends
@@ -43,7 +43,7 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 	if f.From > drawn+1 || after > drawn {
 		return reach{}, 0, eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
 	}
-	if f.Kept || f.MessageID != 0 { // a message's history is either complete or gone
+	if f.Kept || f.MessageID != 0 { // ignore the log's start: retention keeps all of a message's history or none
 		begin = 1
 	}
 	if f.beginsBefore(begin, after) {
@@ -71,7 +71,7 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 		if err != nil {
 			return reach{}, 0, err
 		}
-		if end <= high { // the range ends within the settled part of the log
+		if end <= high { // no open transaction can still add events to the range
 			high, to = end-1, end-1
 		}
 	}
@@ -104,10 +104,10 @@ order by e.position desc
 offset $3
 limit 1`
 
-// This reads channel by channel, because only then the index events_batches gives the right
-// order. The channel is compared as part of a row: otherwise the planner would choose the
-// primary key, and read the whole log. The lower position comes from a subquery, because the
-// planner would expect only few rows beyond a number. The "or" excludes partitions, as in leat_core.is_active.
+// batchWindowSQL reads one channel at a time, because only then does the index events_batches give the right order. It
+// uses a row comparison for the channel, or the planner would scan the whole log by primary key. The lower bound is a
+// subquery, because the planner would underestimate the rows after a constant. The condition with "or" is for partition
+// pruning, as in leat_core.is_active.
 const batchWindowSQL = `-- queries.batchWindow
 select min(coalesce(w.position, $2))
 from unnest($4::integer[]) c (id)
@@ -168,10 +168,10 @@ const narrowSQL = `-- queries.narrow
 select case when $3 then greatest($1, (select c.low from leat.closed_partitions c where c.low <= $2 order by c.high desc offset 7 limit 1)) else $1::bigint end,
        case when $3 then $2::bigint else least($2, (select c.high - 1 from leat.closed_partitions c where c.high > $1 order by c.high offset 7 limit 1)) end`
 
-// narrow returns the beginning of a range, or its end, with at most eight closed partitions. A statement that is planned for
-// it opens no others.
+// narrow returns the start of a position range, or its end, covering at most eight closed (no longer written) log
+// partitions. A query planned for that part opens no others.
 func (q *Queries) narrow(ctx context.Context, all reach, end bool) (part reach, err error) {
-	if all.high-all.low < 8<<23 { // a partition has at least 2^23 positions
+	if all.high-all.low < 8<<23 { // already smaller than 8 partitions, of at least 1<<23 positions each
 		return all, nil
 	}
 	err = q.pool.QueryRow(ctx, narrowSQL, all.low, all.high, end).Scan(&part.low, &part.high)

@@ -22,7 +22,7 @@ const (
 // StatisticsFilter selects statistics. Times are rounded to minutes: From down, To up.
 type StatisticsFilter struct {
 	Channel  string        // "" selects all
-	From, To time.Time     // default: one hour before To, and now, by the database's clock
+	From, To time.Time     // by the database's clock, To defaults to now, and From to an hour before To
 	Step     time.Duration // whole minutes; 0: a single interval
 	Total    bool          // one row for each interval, for all selected channels together
 }
@@ -44,7 +44,7 @@ type Statistics struct {
 	From, To time.Time
 	Counts
 	Waiting       int64     // messages that a queue had at the end of the interval, without dead letters
-	Dead          int64     // dead letters that it had then
+	Dead          int64     // dead letters in the queue at the end of the interval
 	FirstDelivery Latencies // latency from the publish or due time to the first delivery
 	Ack           Latencies
 }
@@ -194,7 +194,7 @@ func (f *StatisticsFilter) round() error {
 	return nil
 }
 
-// summary adds up the numbers of minutes.
+// summary aggregates per-minute statistics into intervals.
 type summary struct {
 	filter     StatisticsFilter
 	list       []Statistics
@@ -313,14 +313,14 @@ type Activity struct {
 	Channel             string
 	Consumer            string
 	FirstSeen, LastSeen time.Time
-	Delivered           int64 // messages that it got
+	Delivered           int64 // messages delivered to the consumer
 	Acked               int64
-	Failed              int64 // messages that it retried or dead-lettered
+	Failed              int64 // messages that the consumer retried or dead-lettered
 	Released            int64
-	InFlight            *int64     // messages that it has now; nil: the views are being rebuilt
-	HeldSince           *time.Time // when it got the oldest of them
+	InFlight            *int64     // messages that the consumer holds now; nil while the views are rebuilt
+	HeldSince           *time.Time // when the consumer received its oldest in-flight message
 	Connections         []eventstore.Connection
-	OldestMessageID     eventstore.MessageID // the first message that it got at HeldSince
+	OldestMessageID     eventstore.MessageID // the first message that the consumer received at HeldSince
 }
 
 const consumersSQL = `-- queries.Consumers
@@ -359,7 +359,7 @@ join leat.channels c on c.id = b.channel_id and c.deleted_at is null
 left join (
     select r.channel_id, left(r.owner, 200) as consumer, sum(cardinality(r.ids))::bigint as messages, min(array[r.delivery, r.first_id]) as oldest
     from leat.queue_runs r
-    where r.state = ` + sqlInFlight + ` and r.first_id > 0 -- as in the index runs_leased
+    where r.state = ` + sqlInFlight + ` and r.first_id > 0 -- matches the predicate of the partial index runs_leased
       and r.channel_id between coalesce($1, 0) and coalesce($1, 2147483647)
     group by 1, 2
 ) h on h.channel_id = b.channel_id and h.consumer = b.consumer

@@ -11,8 +11,8 @@ import (
 	"leat/queries"
 )
 
-// The numbers of messages are those at the end of each interval, whatever happened later. A total has a row for each
-// interval, also where nothing happened.
+// Queue depths are reported as of the end of each interval, whatever happened later. Totals have a row for every
+// interval, even one without events.
 func TestDepths(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

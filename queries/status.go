@@ -15,12 +15,12 @@ type Status struct {
 	Database        string
 	StartedAt       time.Time           // when the database server started
 	Now             time.Time           // by the server's clock
-	LastPosition    eventstore.Position // last value of the sequence
+	LastPosition    eventstore.Position // last value of the sequence that assigns log positions
 	SettledPosition eventstore.Position
 	SettledHolder   *eventstore.Holder  // the session with the oldest open append; nil if there is none
 	PartitionedTo   eventstore.Position // all positions below it have partitions
 	Checkpoint      eventstore.Position // position from which a rebuild would start; 0 if there is none
-	CheckpointAt    *time.Time          // nil if there is none
+	CheckpointAt    *time.Time          // time of the checkpoint from which a rebuild would start; nil if there is none
 	ViewsAlive      bool
 	Rebuild         Progress           // progress of a running rebuild of the views
 	Backfills       []Backfill         // backfills that have not caught up
@@ -51,7 +51,7 @@ type Broker struct {
 // Progress of a rebuild of the queue views or of a backfill, in events of the log.
 type Progress struct {
 	Done  int64
-	Total int64 // an estimate
+	Total int64 // estimated total number of events
 }
 
 // Sessions counts the sessions of one application on this database.

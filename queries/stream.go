@@ -54,7 +54,8 @@ func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilte
 	if err != nil {
 		return page, err
 	}
-	// One connection, so that the messages are of the epoch that was found even across a failover.
+	// Use one connection, so that a failover cannot come between looking up the stream's epoch and reading its
+	// messages.
 	err = q.pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
 		s, err := findStream(ctx, conn, name, f.Start)
 		if err != nil {

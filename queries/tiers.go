@@ -53,7 +53,7 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 		return err
 	}
 	return q.atBorder(ctx, func(t *twoTiers) error {
-		var reached eventstore.Position // read before the manifest, so that the manifest must cover it
+		var reached eventstore.Position // the archiver's progress; read first, so the archive's manifest must cover it
 		if err := q.pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
 			return err
 		}
@@ -89,20 +89,22 @@ func (q *Queries) atBorder(ctx context.Context, ask func(*twoTiers) error) error
 const archivedToSQL = `-- queries.archivedTo
 select coalesce((select a.archived_to from leat.archiver a), 0)`
 
-// An erasure reaches the archive with its next run.
+// erasedSinceSQL lists the messages erased after a position. The archive still has their content until the archiver's
+// next run.
 const erasedSinceSQL = `-- queries.erasedSince
 select unnest(e.message_ids)
 from leat_core.rare_log('{message.erased}', $1) e
 where e.position > $1
 order by 1`
 
-// with adds an archive. reached is the position up to which the continuous archiver has written it, and found it to be of this log.
+// with adds an archive to the source. reached is the position up to which the continuous archiver has written the
+// archive and verified that it belongs to this log.
 func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ source, err error) {
 	rest, end := &recentLog{live: t.liveLog, border: t.border}, t.border-1
 	switch {
 	case s.Last < end && reached >= end:
 		return nil, errArchiveCut(s.Last, reached)
-	case s.Last < end: // the archive is new, or retention has overtaken it
+	case s.Last < end: // the archive ends before the log begins: it is new, or retention has outrun it
 		return t.liveLog, nil
 	case reached < end:
 		if err := rest.checkSame(ctx, s); err != nil {
@@ -119,7 +121,7 @@ func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached events
 type twoTiers struct {
 	liveLog
 	border eventstore.Position // where the log begins
-	old    *archivedLog        // nil in the attempt without the archive
+	old    *archivedLog        // the archive; nil during a query's first attempt, which uses only the database
 	beyond bool                // the attempt without the archive found that it needs the archive
 }
 
@@ -173,7 +175,8 @@ func (t *twoTiers) beginnings(ctx context.Context, ids []eventstore.MessageID) (
 	return append(list, more...), err
 }
 
-// effectIndex asks the archive for the effects before the border. Only old messages can have them.
+// effectIndex returns a lookup for the messages that others have caused. It consults the archive only for causes older
+// than the live log, because only those can have archived effects.
 func (t *twoTiers) effectIndex(ctx context.Context) (effectFinder, bool, error) {
 	recent, complete, err := t.liveLog.effectIndex(ctx)
 	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
@@ -327,7 +330,7 @@ func (t *twoTiers) findRange(ctx context.Context, f *EventsFilter) (reach, error
 	return all, err
 }
 
-// findSQL misses the copies whose origins have left the log.
+// orphansSQL finds copies whose original messages are no longer in the log, which findSQL misses.
 const orphansSQL = `-- queries.orphans
 select ` + eventColumns + `
 from leat.events e
@@ -344,7 +347,7 @@ limit $6`
 // orphansIn returns the last batches of copies in a piece whose origins have left the log, which findSQL misses, and
 // the position from which that list is complete.
 func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p piece) (orphans []Event, low eventstore.Position, err error) {
-	if p.indexed && f.DedupID != "" { // the key index has lost the dedup id with the origin
+	if p.indexed && f.DedupID != "" { // scan instead: the dedup ID left the index when the original was dropped
 		p.indexed = false
 		if p.reach, err = t.q.narrow(ctx, p.reach, true); err != nil {
 			return nil, 0, err

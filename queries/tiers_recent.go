@@ -92,8 +92,8 @@ func (r *recentLog) place(ctx context.Context, b *beginning) (known bool, err er
 	return err == nil, err
 }
 
-// history returns the first events of a message that are after the border and a position. A walk can only begin at an event of
-// the message, so it begins at the id.
+// history returns an archived message's first events in the live log after a position. It scans from the message's ID,
+// because a history scan can start only at one of the message's own events.
 func (r *recentLog) history(ctx context.Context, b *beginning, after eventstore.Position, limit int) (events []Event, err error) {
 	if err := r.checkErased(b); err != nil {
 		return nil, err

@@ -16,7 +16,7 @@ const edgesPerChannel = 4
 
 // TopologyFilter selects the channels from which a topology spreads, upstream and downstream.
 type TopologyFilter struct {
-	Channels []eventstore.ChannelID // all others are left out; nil selects all
+	Channels []eventstore.ChannelID // the channels that the graph may include; nil selects all
 	Search   string                 // part of the name, in any case; "" selects all
 	Around   string                 // a whole name; "" selects all
 	Limit    int                    // maximum channels: 1 to MaxLimit; 0 is DefaultLimit
@@ -25,7 +25,7 @@ type TopologyFilter struct {
 // Edge stands for all links from one channel to another, or for the forwarding of dead letters.
 type Edge struct {
 	Source, Target string
-	Links          int64  // 0: the edge carries dead letters
+	Links          int64  // number of links; 0 for an edge that forwards dead letters
 	Match          string // type of the first link's match
 	Pattern        *string
 	Enabled        bool // at least one of the links is enabled

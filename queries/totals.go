@@ -18,9 +18,10 @@ type Totals struct {
 	Expired      int64
 	Outlived     int64            // dead letters that deadLetterRetention has removed
 	DeadLettered map[string]int64 // by reason
-	// Processed counts the times from a delivery to its ack by their upper bound, which is 1, 2.5 or 5 times a power of ten.
+	// Processed is a histogram of the time from delivery to ack. Its keys are the buckets' upper bounds: 1, 2.5 or 5
+	// times a power of ten.
 	Processed         map[time.Duration]int64
-	ProcessingSeconds float64 // the sum of these times
+	ProcessingSeconds float64 // total time from delivery to ack
 }
 
 const totalsSQL = `-- queries.Totals

@@ -7,8 +7,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// explainGaps sets Gaps. Retention has removed the versions up to trimmed, and spent has the version and the highest
-// version of the key's rows in leat.spent_versions.
+// explainGaps fills Gaps with the key's missing versions and their causes. Retention has removed the versions up to
+// trimmed. spent holds the key's (version, highest) pairs from leat.spent_versions, which describe versions lost to a
+// restore or an erasure.
 func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64) {
 	known := []domain.KeyGap{{From: 1, To: trimmed, Cause: domain.GapRetention}}
 	for _, row := range spent {

@@ -20,10 +20,10 @@ type KeyFilter struct {
 	// Snapshot replaces From by the version of the application's snapshot, which is 0 if it has none. The page follows
 	// that version if the snapshot is valid, and otherwise begins with the oldest message.
 	Snapshot *int64
-	Basis    string // of the page from which the snapshot was derived
+	Basis    string // validity token from the KeyPage that the snapshot was built from
 }
 
-// KeyPage is a page of a key in a versioned stream, from one snapshot.
+// KeyPage is a page of one routing key's messages in a versioned stream, read in a single database snapshot.
 type KeyPage struct {
 	Version  int64 // the key's current version; 0 if it is new
 	First    int64 // the lowest version that retention has not removed
@@ -32,7 +32,7 @@ type KeyPage struct {
 	// Gaps has the versions without a message from the filter's From up to Next, in the order of Messages.
 	Gaps []domain.KeyGap
 
-	// These are set if the filter has a Snapshot.
+	// Basis and SnapshotValid are set only if the filter has a Snapshot.
 	Basis         string
 	SnapshotValid bool
 }
@@ -53,8 +53,9 @@ const keyRowSQL = `
            coalesce(sum(coalesce(octet_length(c.payload), 0) + pg_column_size(c.headers))
                over (page rows between unbounded preceding and 1 preceding), 0) as before`
 
-// Erased messages leave gaps in the versions. Erasing a key's last message moves its tombstone there. So in a trimmed
-// stream, any tombstone may mean that retention has removed the key's first messages.
+// keySQL reads a page of a routing key's messages. Erased messages leave gaps in the versions. Erasing a key's last
+// message moves its tombstone (an index row without a message) to that version. So in a trimmed stream, a tombstone at
+// any version may mean that retention has removed the key's first messages.
 const keySQL = `-- queries.Key
 with ends as materialized (
     select s.id,
@@ -215,7 +216,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 	return keys, next, wrap(err, "list the keys of stream %q", stream)
 }
 
-// scanKeyRow reads the columns of keyRowSQL, after those of before.
+// scanKeyRow scans a row's leading columns into before, and then the columns of keyRowSQL.
 func scanKeyRow(row pgx.CollectableRow, before ...any) (KeyHead, error) {
 	var (
 		kept bool

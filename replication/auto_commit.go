@@ -106,8 +106,9 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 	}
 }
 
-// store makes commits for which no caller waits, and returns those that were accepted. A flush and a round of Run often meet at
-// a cursor, so it briefly repeats those that find it locked. Otherwise the next reader would get their messages again.
+// store writes commits for which no caller waits, and returns the accepted ones. Flush and Run often contend for the
+// same cursor row, so it briefly retries commits that find it locked. Otherwise their messages would be redelivered to
+// the next reader.
 func (c *committer) store(ctx context.Context, batch []*commit) (stored []*commit, err error) {
 	for pause := busyAgain; ; pause *= 2 {
 		verdicts, err := c.settle(ctx, batch)
@@ -152,7 +153,7 @@ func (p *Points) serveWaiters(ctx context.Context) {
 			asking, cancel := context.WithTimeout(ctx, tendWithin)
 			waits, err := queryOne[int64](asking, p.pool, waitsSQL)
 			cancel()
-			if err == nil && waits != seen { // Run reports an unavailable database
+			if err == nil && waits != seen { // errors are ignored here, because Run reports database outages
 				seen = waits
 				p.flush(ctx, func(*membership) bool { return true })
 			}

@@ -34,7 +34,7 @@ func TestAutomaticCommits(t *testing.T) {
 		return sub, batch
 	}
 
-	sub, batch := subscribe(eventstore.SubscribeRequest{Point: "p", Pattern: "a"}) // the offsets 0, 4, … 20
+	sub, batch := subscribe(eventstore.SubscribeRequest{Point: "p", Pattern: "a"}) // the pattern matches offsets 0, 4, … 20
 	require.Len(t, batch.Messages, 6)
 	require.NoError(t, points.Tend(ctx))
 	require.Zero(t, number(cursor), "a delivery is no commit")
@@ -67,7 +67,7 @@ func TestAutomaticCommits(t *testing.T) {
 	member.Close()
 	expired, cancel := context.WithDeadline(ctx, time.Now())
 	defer cancel()
-	_ = points.Tend(expired) // a round that fails must not lose the last commit
+	_ = points.Tend(expired) // a failed maintenance pass must not lose the member's final commit
 	require.NoError(t, points.Tend(ctx))
 	require.Equal(t, 22, number(`select sum(next_offset) from leat.point_cursors where name = 'g'`))
 

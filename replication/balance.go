@@ -28,7 +28,7 @@ func wants(member eventstore.Position, cursors []cursorState) (wanted []cursorSt
 	}
 	share := (len(cursors) + len(held) - 1) / len(held)
 	if slices.Max(slices.Collect(maps.Values(held))) == 1 {
-		share = 1 // leave free partitions to members without any, who do not appear in the cursors
+		share = 1 // leave free partitions for members that own none, and so are not visible here
 	}
 	for i, c := range cursors {
 		if c.reader() == 0 && (held[member] < share || c.Left < -keptFor) {
@@ -113,9 +113,9 @@ set owner = case when (c.owner).joined <> h.joined then c.owner end,
 from held h
 where c.channel_id = h.channel_id and c.name = h.name and c.partition = h.partition`
 
-// release gives up the partitions that this broker's members no longer read. A partition
-// stays reserved for its successor for a moment. If another transaction has locked a cursor,
-// release leaves it for the next time. A successor that leaves does not end the lease of the owner, which has yet to commit.
+// release gives up the partitions that this broker's members no longer read. Each stays reserved briefly for the member
+// that requested it. Cursors locked by another transaction are left for the next call. If the requesting member leaves,
+// the owner keeps its lease, because it has yet to commit.
 func (p *Points) release(ctx context.Context, members, leaving []*membership) error {
 	var (
 		channels   []int32

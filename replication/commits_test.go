@@ -24,7 +24,7 @@ func TestF33CommitNotDelivery(t *testing.T) {
 	m := l.join(eventstore.SubscribeRequest{Start: eventstore.Start{Kind: eventstore.StartTime, Time: time.Now().Add(-time.Hour)}})
 	require.False(t, m.Resumed())
 	require.EqualValues(t, 0, nextOf(t, m))
-	m.Forget() // the broker was killed before a commit
+	m.Forget() // simulate a broker that is killed before it commits
 	l.publish(20)
 
 	m = l.join(eventstore.SubscribeRequest{Start: latest})

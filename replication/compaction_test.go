@@ -10,7 +10,7 @@ import (
 	"leat/replication"
 )
 
-// Retention copies the messages of streams, and the tail must not take them for new ones.
+// Retention rewrites the stream messages that it keeps. The WAL tail must not mistake those rows for new messages.
 func TestTailOmitsKeptEvents(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, decoder string) {

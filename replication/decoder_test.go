@@ -56,7 +56,7 @@ func FuzzPgOutput(f *testing.F) {
 		if p.decode(data, &c) == nil {
 			require.LessOrEqual(t, c.bytes+c.copies, 2*len(data))
 		}
-		// The message may have contained another relation.
+		// A fuzzed Relation message may have redefined the table, so also decode an insert against it.
 		if len(data) > 0 && data[0] == 'R' {
 			insert, err := hex.DecodeString(recorded[1])
 			require.NoError(t, err)

@@ -19,8 +19,8 @@ type mark struct {
 	at       time.Time
 }
 
-// markOf returns the mark of a message that has its own row. For a copy, it returns no
-// mark.
+// markOf identifies the log row of a message, for detecting lost commits. It returns the zero mark for a copy, which
+// has no row of its own.
 func markOf(m *eventstore.StreamMessage) mark {
 	if m.MessageID != m.OriginMessageID || m.PublishedAt.IsZero() {
 		return mark{}
@@ -28,7 +28,7 @@ func markOf(m *eventstore.StreamMessage) mark {
 	return mark{m.Offset, m.Offset, eventstore.Position(m.MessageID), m.PublishedAt}
 }
 
-// markOfPage returns the mark of a page's last message.
+// markOfPage identifies the log row of a page's last message, for detecting lost commits.
 func markOfPage(p streamlog.Page) mark {
 	if len(p.Messages) == 0 {
 		return mark{}
@@ -42,8 +42,8 @@ func markOfPage(p streamlog.Page) mark {
 	return markOf(last)
 }
 
-// note records a newer last delivered row. The current mark is kept until the hub has verified it against the log in
-// this generation. The caller holds mu.
+// note records m as the newest delivered log row. After a possible failover (a new generation), it keeps the previous
+// row until the hub has verified that the log still has it. The caller holds mu.
 func (r *ring) note(m mark, generation int) {
 	if m.position != 0 && r.synced >= generation && (r.mark.position == 0 || m.tip > r.mark.tip) {
 		r.mark = m
@@ -65,8 +65,8 @@ func (s *streamState) lacks(m mark) bool {
 // confirms reports whether the log has all messages that subscribers have received.
 func (s *streamState) confirms(m mark) bool { return m.position == 0 || s.same }
 
-// replaced ends a ring whose messages are lost and whose offsets belong to other messages
-// now.
+// replaced fails a stream's ring buffer, and so its subscriptions, after the database has lost its messages and reused
+// their offsets.
 func (h *Hub) replaced(ctx context.Context, r *ring, s streamState, m mark) {
 	at := h.firstReplaced(ctx, r, s, m)
 	h.config.Logger.Error("a stream has lost committed messages, and other messages have their offsets: its subscriptions end",
@@ -79,8 +79,7 @@ func (h *Hub) replaced(ctx context.Context, r *ring, s streamState, m mark) {
 	r.fail(e)
 }
 
-// firstReplaced compares the messages of the ring with the log, as far as it can read the
-// log.
+// firstReplaced returns the first offset at which the ring buffer and the log differ, as far as it can read the log.
 func (h *Hub) firstReplaced(ctx context.Context, r *ring, s streamState, m mark) eventstore.Offset {
 	held := r.held()
 	if len(held) == 0 {

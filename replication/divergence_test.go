@@ -79,7 +79,7 @@ func TestF28ReplacedCommitsUnnoticed(t *testing.T) {
 	requireCode(t, ended(t, r.sub), eventstore.OffsetAhead, s.at(5))
 }
 
-// F28: retention and an unavailable database are not a loss.
+// F28: neither retention nor a database outage is mistaken for lost commits.
 func TestNothingReplaced(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
@@ -122,7 +122,7 @@ func TestF28EarlierCopy_System(t *testing.T) {
 	require.NoError(t, osexec.Command("mv", earlier, folder).Run())
 	require.NoError(t, server.Restart(ctx))
 	require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, timeout, soon)
-	s.append(20) // from offset 10 on, after the reader's position
+	s.append(20) // writes offsets 10 to 29, which extend past the reader's position
 	require.Equal(t, eventstore.Offset(30), ask[eventstore.Offset](t, pool, `select next_offset from leat.stream_heads where channel_id = $1`, s.channel))
 	err = ended(t, r.sub)
 	requireCode(t, err, eventstore.OffsetAhead, s.at(10))

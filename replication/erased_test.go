@@ -16,7 +16,7 @@ func TestHubForgetsErased(t *testing.T) {
 	hub, s := hubOn(t)
 	s.append(5)
 	earliest := eventstore.SubscribeRequest{Start: eventstore.Start{Kind: eventstore.StartEarliest}}
-	read(t, s.subscribe(hub, earliest)).until(5) // keeps the ring alive
+	read(t, s.subscribe(hub, earliest)).until(5) // this subscription keeps the stream's ring buffer in memory
 	s.append(3)
 	read(t, s.subscribe(hub, earliest)).until(8)
 	_, err := s.pool.Exec(ctx, `select leat_core.erase_contents(array(select position from leat.events where stream_offset in (1, 6)), 'test', 'asked')`)

@@ -36,7 +36,7 @@ func (p *Points) Join(ctx context.Context, r eventstore.SubscribeRequest) (Membe
 	return member, err
 }
 
-// By returns the member with earlier leases.
+// By returns a copy of the member that uses the given leases, which it held earlier.
 func (m Member) By(leases map[int]eventstore.Position) Member { return Member{m.membership, leases} }
 
 // Joined returns the member's number.
@@ -136,7 +136,7 @@ func (s *Subscription) Crash() {
 // Paused reports whether the subscription knows that its point is paused.
 func Paused(s *Subscription) bool { return s.member.pausedFor() != "" }
 
-// Tend does one round of Run.
+// Tend runs one iteration of Run's maintenance loop.
 func (p *Points) Tend(ctx context.Context) error { return p.tend(ctx, true) }
 
 // ServeWaiters exports serveWaiters.

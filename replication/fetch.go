@@ -22,7 +22,7 @@ const (
 type fetched struct {
 	page       streamlog.Page
 	cursor     streamlog.Cursor // where the next page starts
-	generation int              // the hub's generation before the read
+	generation int              // the hub's generation before the read, to detect a possible failover during it
 	err        error
 }
 
@@ -153,7 +153,7 @@ func readPage(ctx context.Context, pool *pgxpool.Pool, c *streamlog.Cursor, belo
 	return c.Read(ctx, conn.Conn(), below, bytes)
 }
 
-// arrive gives a result to Next.
+// arrive hands the result of a page read to Subscription.Next.
 func (s *Subscription) arrive(result *fetched) {
 	s.mu.Lock()
 	if !s.over {

@@ -165,16 +165,17 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 	return nil
 }
 
-// Erasures are serialized, as is the indexing of streams, so the events of each kind commit in order. Closed partitions
-// are not searched. Instead, closing one advances the results as if it contained such events.
+// erasedSQL returns the positions of the latest message.erased and stream.indexed events. Both operations are
+// serialized, so their events commit in order. Only active log partitions are searched, so closing a partition advances
+// the results as if it contained such events.
 const erasedSQL = `-- replication.erased
 select (select greatest(max(e.position), $1, leat_core.active_from() - 1) from leat_core.active_events() e
         where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data) and e.position > $1),
        (select greatest(max(e.position), $2, leat_core.active_from() - 1) from leat_core.active_events() e
         where e.kind = 'stream.indexed' and leat_core.is_rare(e.kind, e.data) and e.position > $2)`
 
-// forgetErased empties the rings after messages were erased, because the rings may have their
-// payloads, and after messages got versions. Subscriptions then read the table, until new messages come.
+// forgetErased empties the ring buffers after an erasure or after messages were assigned versions, because the cached
+// messages may be stale. Subscriptions then read the log table until new messages arrive.
 func (h *Hub) forgetErased(ctx context.Context) error {
 	var erased, indexed eventstore.Position
 	if err := h.config.Pool.QueryRow(ctx, erasedSQL, h.erased, h.indexed).Scan(&erased, &indexed); err != nil || erased == h.erased && indexed == h.indexed {
@@ -213,7 +214,8 @@ func (h *Hub) now() (generation int, live bool) {
 	return h.generation, h.live
 }
 
-// sync makes sure that a ring knows the end of its stream in this generation.
+// sync makes sure that the stream's end offset has been queried for a ring buffer since the WAL tail last started or
+// stopped, or a poll failed.
 func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
 	generation, live := h.now()
 	if r.isSynced(generation) {
@@ -293,7 +295,7 @@ func (h *Hub) fillRings(ctx context.Context) error {
 	}
 }
 
-// take returns the ring that has waited longest.
+// take dequeues the ring buffer that has waited longest for its missing messages.
 func (h *Hub) take() *ring {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -308,7 +310,7 @@ func (h *Hub) take() *ring {
 	return r
 }
 
-// release puts a ring back into the queue if it still has empty slots.
+// release requeues a ring buffer if it still has messages to load.
 func (h *Hub) release(r *ring) {
 	h.mu.Lock()
 	r.queued = false

@@ -18,7 +18,7 @@ func filterOf(match *spec.Match) (filter, error) {
 	return func(m *eventstore.StreamMessage) bool { return selects(m.RoutingKey, m.Headers) }, nil
 }
 
-// keyPattern returns a subscriber's pattern as leat.points has it, where all keys are "".
+// keyPattern normalizes a subscriber's routing key pattern for leat.points, where "" means all keys.
 func keyPattern(pattern string) string {
 	if pattern == "#" {
 		return ""

@@ -17,8 +17,8 @@ const (
 	leaseTime           = 10 * time.Second      // how long a member keeps a partition after it has renewed its lease
 	renewBelow          = 7 * time.Second       // a lease is renewed when less than this remains
 	leaseMargin         = 4 * time.Second       // a member stops reading this long before the end of its lease
-	tendWithin          = 5 * time.Second       // timeout of one round of Run
-	leaveWithin         = 2 * time.Second       // timeout of the final round at shutdown
+	tendWithin          = 5 * time.Second       // timeout of one iteration of Run's maintenance loop
+	leaveWithin         = 2 * time.Second       // timeout for releasing partitions at shutdown
 	fnvOffset           = 14695981039346656037  // FNV-1a, 64 bits
 	fnvPrime            = 1099511628211         //
 )
@@ -110,7 +110,7 @@ func (p *Points) tend(ctx context.Context, move bool) error {
 	members, leaving := p.readers()
 	beaten, renewed, released := p.beat(tending, members), p.renew(tending, members, leaving, move), leaving
 	if renewed != nil {
-		released = nil // their last commits need their leases
+		released = nil // departed members keep their leases until their final commits are stored
 	}
 	err := errors.Join(beaten, renewed, p.release(tending, members, released))
 	if err != nil || !move || len(leaving) > 0 {
@@ -129,7 +129,7 @@ func (p *Points) renew(ctx context.Context, members, leaving []*membership, move
 	}
 	p.mu.Lock()
 	for _, m := range leaving {
-		due = append(due, p.leaving[m]...) // they stay until the member is forgotten, because this attempt may fail
+		due = append(due, p.leaving[m]...) // final commits stay in p.leaving, because this attempt may fail
 	}
 	p.mu.Unlock()
 	if len(due) == 0 {
@@ -225,7 +225,7 @@ func (p *Points) look(ctx context.Context, members, leaving []*membership) error
 		if wanted := m.see(asked, cursors[items[point{m.channel, m.point}]]); len(wanted) > 0 {
 			err = errors.Join(err, p.take(ctx, m, wanted))
 		} else if m.over() {
-			m.leave() // or the broker's heartbeat would keep the ended member's leases alive
+			m.leave() // otherwise the broker's heartbeat would keep the ended member's leases alive
 		}
 	}
 	return err

@@ -49,8 +49,8 @@ func (f *fakeTail) turn(live bool) {
 	}
 }
 
-// commit commits while the connection cannot change, and announces the messages before or
-// after that.
+// commit runs a commit while the fake tail cannot connect or disconnect. It announces the messages before the commit if
+// early is set, and otherwise after it.
 func (f *fakeTail) commit(early bool, tell func(), commit func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -63,7 +63,7 @@ func TestIdleLeasesWhileTheLogIsStill(t *testing.T) {
 			require.NoError(t, l.Tend(ctx))
 		}
 	}
-	const settle = 3 // rounds until full polls are skipped
+	const settle = 3 // maintenance passes until the broker starts skipping full polls
 	after(`insert into leat.lease_heartbeats select distinct (owner).broker, 0, now() + interval '1 hour' from leat.point_cursors;
 		update leat.point_cursors set leased_until = 'infinity'`, settle)
 	require.Len(t, idle.Leases(), 16)

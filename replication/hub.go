@@ -57,7 +57,8 @@ func (c HubConfig) withDefaults() HubConfig {
 // count as Readers.
 const fillers = 2
 
-// stagedBytes is the size of the staged messages at which the hub flushes by itself.
+// stagedBytes is how many bytes of messages the hub buffers from the WAL tail before it flushes them without being
+// asked.
 const stagedBytes = 1 << 20
 
 // Hub fans out the messages of streams to all subscriptions of the broker. It is the Sink of a WAL tail, from which it
@@ -184,8 +185,7 @@ func (h *Hub) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
 // maxEnds limits the number of unsubscribed streams whose end offsets the hub remembers.
 const maxEnds = 10_000
 
-// heard returns the ring of a stream. For a stream without subscriptions, it remembers the
-// end.
+// heard returns a stream's ring buffer. If the stream has no subscriptions, it only records the end offset.
 func (h *Hub) heard(channel eventstore.ChannelID, end eventstore.Offset) *ring {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -219,7 +219,7 @@ func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int
 		return
 	}
 	h.markDirty(r)
-	h.unstage(r) // staged messages must enter the ring first
+	h.unstage(r) // earlier messages that await a flush must enter the ring buffer first
 	r.apply(func() {
 		r.extend(first)
 		r.extend(first + eventstore.Offset(n))
@@ -233,7 +233,7 @@ func (h *Hub) markDirty(r *ring) {
 	}
 }
 
-// unstage moves the staged messages into their ring.
+// unstage moves the messages received since the last flush into their ring buffer.
 func (h *Hub) unstage(r *ring) {
 	if len(r.staged) == 0 {
 		return
@@ -251,7 +251,7 @@ func (h *Hub) unstage(r *ring) {
 		r.used = h.flushes
 		ended = r.err != nil
 	})
-	if ended { // the last subscription has left, and a new one may have made another ring
+	if ended { // this ring buffer was closed, but a new subscription may have created another
 		if next := h.heard(r.channel, r.staged[len(r.staged)-1].Offset+1); next != nil && next != r {
 			next.apply(func() { next.put(r.staged) })
 		}
@@ -337,7 +337,7 @@ func (h *Hub) detach(r *ring) {
 	if r.subscribers > 0 {
 		return
 	}
-	if h.rings[r.channel] == r { // after forget, a new ring may have replaced this one
+	if h.rings[r.channel] == r { // a new ring buffer may already have replaced this one
 		delete(h.rings, r.channel)
 	}
 	r.apply(func() {
@@ -350,5 +350,5 @@ func (h *Hub) detach(r *ring) {
 		r.evict(r.end)
 		r.slots = nil
 	})
-	r.fail(shuttingDown()) // a filler that still has the ring stops
+	r.fail(shuttingDown()) // stops any worker that is still loading messages into this ring buffer
 }

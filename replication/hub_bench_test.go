@@ -48,9 +48,8 @@ func BenchmarkCatchUp(b *testing.B) {
 	}
 }
 
-// BenchmarkFanOut sends messages from the tail to 10 subscribers. The table does not have
-// these messages, so the tail waits for the slowest subscriber, and no subscriber falls
-// below the ring.
+// BenchmarkFanOut sends messages from the WAL tail to 10 subscribers. The messages are not in the log table, so the
+// tail waits for the slowest subscriber, lest the ring buffer evict unread ones.
 func BenchmarkFanOut(b *testing.B) {
 	const subscribers, window = 10, 4000
 	pool := dbtest.New(b)

@@ -63,7 +63,7 @@ func TestF35NeverReads(t *testing.T) {
 	never := make([]*reader, lazy)
 	for i := range never {
 		never[i] = read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0)}))
-		never[i].until(500) // they read no further, and hold the rest of a page
+		never[i].until(500) // the subscriber stalls here, with part of a page still in memory
 	}
 	fast := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
 	for range 20 {

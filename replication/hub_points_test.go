@@ -120,7 +120,7 @@ func TestCommitAheadOfPages(t *testing.T) {
 	both := false // both pages have been read
 	for waited := false; !waited; {
 		waiting, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
-		_, err := sub.Next(waiting, 0) // Next takes the page, but the window has no room
+		_, err := sub.Next(waiting, 0) // Next takes the fetched page, but the flow-control window is full
 		cancel()
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		waited = both
@@ -128,14 +128,14 @@ func TestCommitAheadOfPages(t *testing.T) {
 		both = held > 2*1000*400
 	}
 	committed := make(chan error, 1)
-	time.AfterFunc(50*time.Millisecond, func() { committed <- sub.Commit(ctx, none, *s.at(1500)) }) // while Next is waiting
+	time.AfterFunc(50*time.Millisecond, func() { committed <- sub.Commit(ctx, none, *s.at(1500)) }) // commit while Next is waiting
 	r.next = 1501
 	r.until(1504)
 	require.NoError(t, <-committed)
 }
 
-// The tail announces a commit before new snapshots contain it. A subscriber may commit such
-// a message.
+// A message arrives through the WAL before it is visible to database snapshots. A subscriber can already commit its
+// offset then.
 func TestCommitBeforeSnapshotsShow(t *testing.T) {
 	t.Parallel()
 	for _, partitions := range []int{0, 4} {
@@ -329,13 +329,14 @@ func TestGroupRefusesAnotherPattern(t *testing.T) {
 	s.subscribe(hub, request("old", "a.#"))
 	_, err := hub.Subscribe(ctx, request("new", ""))
 	requireCode(t, err, eventstore.PointConflict, nil)
-	s.subscribe(hub, request("old", "#")) // it replaces the only member
+	s.subscribe(hub, request("old", "#")) // a new pattern is allowed here, because this replaces the only member
 	s.subscribe(hub, request("new", ""))
 	_, err = hub.Subscribe(ctx, request("third", "a.#"))
 	requireCode(t, err, eventstore.PointConflict, nil)
 }
 
-// A member that commits by hand and leaves at once does not leave its partition behind.
+// If a member commits manually and leaves at once, its partition's cursor still advances past the messages of other
+// partitions.
 func TestGroupPassesOthersWhenItLeaves(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)

@@ -52,7 +52,7 @@ func TestHubWithTail(t *testing.T) {
 	early.until(6)
 }
 
-// The hub reads a row of copies from the table once for all subscribers.
+// The WAL has no payloads for routed copies, so the hub reads them from the log table, once for all subscribers.
 func TestHubBatchOfTail(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)

@@ -84,8 +84,8 @@ func lost(name string, end eventstore.StreamPosition) *eventstore.Error {
 	return e
 }
 
-// endedBy adapts the error of a ring to the subscription. A subscription that had not
-// reached the lost messages continues at its own position.
+// endedBy adapts the error that ended a ring buffer to this subscription. If the subscription had not yet reached the
+// messages that the database lost, it is told to resume at its own position.
 func (s *Subscription) endedBy(err error) error {
 	next := s.position()
 	e, ok := errors.AsType[*eventstore.Error](err)

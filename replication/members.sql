@@ -19,7 +19,7 @@ create function leat_core.join_point(
     broker       text,
     lease_time   interval,
     pattern      text default '',
-    first_joined bigint default null, -- of a subscription that reconnects
+    first_joined bigint default null, -- on a reconnect, the reader number from the first join
     out channel_id   integer,
     out epoch        bigint,
     out first_offset bigint,
@@ -32,7 +32,7 @@ create function leat_core.join_point(
 )
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    theirs text; -- the pattern of the other readers
+    theirs text; -- the routing key pattern of the other readers
 begin
     select d.created, d.channel_id, d.epoch into created, channel_id, epoch
     from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor) d;

@@ -29,9 +29,9 @@ type membership struct {
 	resumed    bool
 	first, end eventstore.Offset   // the stream's offset range at the time of joining
 	generation eventstore.Position // the point's generation, which a reset changes
-	joined     eventstore.Position // the member's number; a later member has a greater number
+	joined     eventstore.Position // the member's number, which increases with each join
 
-	filter  filter // the point's filter in this generation
+	filter  filter // the point's message filter when the member joined
 	pattern string // the subscription's key pattern, as stored in leat.points
 
 	handover bool        // the subscriber says when it has finished with a lost partition
@@ -46,7 +46,7 @@ type membership struct {
 	paused string        // why the point is paused
 	leases map[int]lease // by partition
 	reads  map[int]lease // the leases with which the subscription reads
-	// draining has the lost leases, by partition, on whose messages the subscriber may still work.
+	// draining holds, by partition, the revoked leases whose messages the subscriber may still be processing.
 	draining map[int]eventstore.Position
 	// passed returns a range of offsets without messages for a partition, over which its cursor may move without a commit.
 	passed func(partition int, of eventstore.Position) (from, to eventstore.Offset)
@@ -171,8 +171,8 @@ func (m *membership) stopped() (partitions []int) {
 	return partitions
 }
 
-// handOver ends the draining of a lost lease, after a last commit. If that fails, the next member gets the
-// messages again.
+// handOver releases a revoked partition once the subscriber has finished with it, after a final commit. If the commit
+// fails, the next owner gets the messages again.
 func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *eventstore.Offset) (err error) {
 	if last != nil {
 		err = m.commit(ctx, by.Partition, by.Generation, eventstore.StreamPosition{Epoch: m.epoch, Offset: *last})
@@ -239,8 +239,10 @@ func (m *membership) due(move bool) (commits []*commit) {
 	for partition, l := range m.leases {
 		renewal := m.commitOf(partition, l.id, nothing)
 		if move && m.passed != nil {
-			// The subscriber may have committed on another connection. A member that has left gets no further poll to
-			// show that, so the database checks the floor instead.
+			// Offsets in [from, to) hold nothing left to process for this partition. Commit past them only if its
+			// committed offset (l.next) has reached from, or earlier messages would be skipped. After the member has
+			// left the group, l.next may be stale, so send the commit anyway: the database makes the same check against
+			// renewal.floor.
 			if from, to := m.passed(partition, l.id); from <= l.next || m.left {
 				renewal.floor, renewal.last, renewal.epoch = from, to-1, m.epoch
 			}
@@ -322,7 +324,8 @@ func (m *membership) see(asked time.Time, cursors []cursorState) (wanted []curso
 	m.leases = map[int]lease{}
 	for _, c := range cursors {
 		if c.Owner == m.joined {
-			// A handover goes on if its successor leaves, because the subscriber has dropped the messages that were waiting.
+			// A partition's handover continues even if the member that requested it leaves, because the subscriber has
+			// already dropped its buffered messages.
 			begun := before[c.Partition].wanted && before[c.Partition].id == c.Lease
 			m.leases[c.Partition] = lease{id: c.Lease, next: c.Next, until: asked.Add(c.Left), idle: c.Idle, wanted: c.Successor != 0 || begun}
 		}
@@ -359,7 +362,7 @@ func (m *membership) endedBy(cursors []cursorState) error {
 	if slices.ContainsFunc(cursors, func(c cursorState) bool { return c.Member == m.member && c.Owner > m.joined }) {
 		return pointTaken(m.point)
 	}
-	if m.partitions > 1 && cursors[0].Pattern != m.pattern { // the next join decides whether that is a conflict
+	if m.partitions > 1 && cursors[0].Pattern != m.pattern { // the group's pattern changed; rejoining checks for a conflict
 		return eventstore.NewError(eventstore.PointMoved, "Group %s reads with another key pattern now: connect again.", m.point)
 	}
 	return nil

@@ -23,7 +23,7 @@ func (tl *tail) reason(t *testing.T, text string) {
 	}, timeout, 5*time.Millisecond, text)
 }
 
-// often makes the tail try again soon after any error.
+// often shortens the WAL tail's retry delay.
 func often(c *replication.TailConfig) {
 	c.RetryEvery = 100 * time.Millisecond
 }

@@ -14,11 +14,10 @@ import (
 // behind, until retention deletes the next message.
 const skippedWithin = time.Second
 
-// Next waits for messages, as many as the window has room for. After idle, it returns a
-// batch without messages, so that the caller can show that the subscription is alive; idle
-// 0 means never. It returns such a batch earlier after messages that did not match, and when its point is paused or resumed. An
-// *eventstore.Error ends the subscription and gives the reason. While the database is
-// unavailable, Next waits.
+// Next waits for messages, and returns as many as the flow-control window allows. After idle (0 means never), it
+// returns an empty batch, so that the caller can send a heartbeat. It returns one sooner after skipping messages that
+// did not match, and when its point is paused or resumed. An *eventstore.Error ends the subscription and gives the
+// reason. While the database is unavailable, Next waits.
 func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
 	var (
 		deadline <-chan time.Time
@@ -173,7 +172,7 @@ func (s *Subscription) more(room int) ([]*eventstore.StreamMessage, awaited, err
 		return nil, awaited{}, err
 	case next < at.first:
 		return nil, awaited{}, offsetGone(s.stream.name, next, s.at(at.first))
-	case at.closed && next >= at.final && s.member == nil: // with a point, stay open for the last commit
+	case at.closed && next >= at.final && s.member == nil: // a reader with a replication point stays open for its final commit
 		return nil, awaited{}, streamClosed(s.stream.name, s.at(next))
 	}
 	if len(messages) == 0 && next < at.base {
@@ -222,13 +221,13 @@ func (s *Subscription) at(n eventstore.Offset) eventstore.StreamPosition {
 // it also returns the lease of each message.
 func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventstore.StreamMessage, []eventstore.Lease) {
 	last := messages[len(messages)-1]
-	if s.cursor.Next <= last.Offset { // the messages came from the ring
+	if s.cursor.Next <= last.Offset { // the messages came from the ring buffer, so the table cursor must catch up
 		s.cursor = streamlog.Cursor{Channel: s.stream.channel, Next: last.Offset + 1}
 		s.cursor.After(last)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.next = max(s.next, last.Offset+1) // a commit may have moved next further
+	s.next = max(s.next, last.Offset+1) // a commit may already have advanced s.next past these messages
 	partitions := 1
 	if s.grouped() {
 		partitions = s.member.partitions

@@ -221,7 +221,7 @@ func TestNotifierEnds(t *testing.T) {
 		}
 		require.NoError(t, n.Run(ending))
 		require.ErrorIs(t, ending.Err(), context.Canceled)
-		n.Committed(1) // has no effect after the end
+		n.Committed(1) // has no effect once the notifier has stopped
 	}
 }
 

@@ -42,8 +42,7 @@ func TestAheadOfStream(t *testing.T) {
 	}
 }
 
-// Messages of a partition that another member has taken leave the window, with or without
-// an ack.
+// When another member takes a partition, its messages stop counting against the flow-control window, acked or not.
 func TestLostPartitionFreesRoom(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
@@ -57,7 +56,7 @@ func TestLostPartitionFreesRoom(t *testing.T) {
 		batch, err := next(ctx, sub)
 		require.NoError(t, err)
 		if len(batch.Messages) > 0 {
-			break // the window has room again
+			break // the flow-control window has room again
 		}
 		require.True(t, batch.Assigned)
 		require.Len(t, batch.Held, 1)

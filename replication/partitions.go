@@ -19,7 +19,7 @@ type share struct {
 	// from is the next offset to read. Earlier messages were delivered or committed.
 	from      eventstore.Offset
 	delivered eventstore.Offset // offset after the partition's last delivered message
-	sent      eventstore.Offset // like delivered, without messages that the key pattern filters out
+	sent      eventstore.Offset // offset after the last message actually sent, that is, matching the key pattern
 	acked     eventstore.Offset // offset after the last ack
 	committed eventstore.Offset // offset after the last commit
 	backlog   backlog           // unacked messages, which count against the flow-control window
@@ -142,8 +142,8 @@ func (s *Subscription) shareOf(by eventstore.Lease) (*share, error) {
 	}
 }
 
-// Ack removes messages from the window: those that came with this lease, up to and
-// including offset. Without a group, the lease is zero.
+// Ack frees room in the flow-control window for the messages delivered under this lease, up to and including offset.
+// Without a group, the lease is zero.
 func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error {
 	if err := s.ahead(offset); err != nil {
 		return err
@@ -183,7 +183,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	s.mu.Lock()
 	sh.backlog.ack(last.Offset)
 	sh.committed = max(sh.committed, last.Offset+1)
-	sh.from = max(sh.from, last.Offset+1) // the consumer may have processed these messages before it reconnected
+	sh.from = max(sh.from, last.Offset+1) // skip messages that the consumer processed before it reconnected
 	if len(s.shares) > 0 {
 		s.next = max(s.next, s.least())
 	}
@@ -215,7 +215,7 @@ func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.
 // advance over it without a commit. With automatic commits, the range also includes the acked messages.
 func (s *Subscription) passed(partition int, by eventstore.Position) (from, to eventstore.Offset) {
 	if generation, _ := s.hub.now(); !s.ring.isSynced(generation) || s.ring.over() != nil {
-		return 0, 0 // the log may have other messages at these offsets
+		return 0, 0 // skip nothing: after a failover, these offsets may hold other messages
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -262,7 +262,7 @@ func (r *reader) value() value {
 	}
 }
 
-// scanner reads values in both formats and keeps the first error.
+// scanner decodes column values in text or binary format, and keeps the first error.
 type scanner struct{ err error }
 
 func (s *scanner) fail(what string, v value) {

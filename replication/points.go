@@ -119,8 +119,8 @@ func (p *Points) Commit(
 	return p.CommitIn(ctx, actor, stream, point, 0, lease, last)
 }
 
-// CommitIn is Commit for a reader that got the message in a generation of the point. It returns point_moved if the
-// point has another generation now. A generation of 0 is not checked.
+// CommitIn is like Commit, but returns point_moved if the point's generation, which a reset changes, is no longer the
+// one in which the message was delivered. A generation of 0 is not checked.
 func (p *Points) CommitIn(
 	ctx context.Context, actor, stream, point string, generation eventstore.Position, lease eventstore.Lease, last eventstore.StreamPosition,
 ) error {
@@ -167,15 +167,15 @@ func (p *Points) Reset(ctx context.Context, actor, stream, point string, start e
 	if err != nil {
 		return err
 	}
-	p.flushOwn(ctx, stream, point) // or the log would say that the reset skips messages that were handled
+	p.flushOwn(ctx, stream, point) // store pending acks first, or the reset would log handled messages as skipped
 	return p.change(ctx, resetPointSQL, stream, point, append(at, actor)...)
 }
 
 const alignPointSQL = `-- replication.alignPoint
 select leat_core.align_point($1, $2, $3, $4, nullif($5, ''))`
 
-// Align resets a point to the offset at which its read model continues, unless the point has another generation by now. Unlike
-// Reset, it is no decision to omit messages.
+// Align resets a point to the offset at which its read model continues, unless the point's generation has changed, for
+// example by another reset. Unlike Reset, it does not record any messages as skipped on purpose.
 func (p *Points) Align(ctx context.Context, actor, stream, point string, generation eventstore.Position, to eventstore.Offset) error {
 	if err := checkPoint(actor, stream, point); err != nil {
 		return err

@@ -37,8 +37,8 @@ begin
     end if;
     created := have.name is null;
     if not created then
-        -- The reader may have read beyond the point. An earlier epoch is valid only if the reader names
-        -- the offset that it has reached, and the restore has kept everything before it.
+        -- The reader may have read beyond the committed offset. So an epoch from before a database restore is accepted
+        -- only if the reader gives the offset that it has reached, and all earlier messages survived the restore.
         if kind <> 'offset' or not exists (
             select from leat.past_epochs p where p.channel_id = place.channel_id and p.epoch = known_epoch and start_offset <= p.same_below)
         then
@@ -133,7 +133,7 @@ begin
                case
                    when s.id is null then 'channel_not_found'
                    when t.name is null then 'point_not_found'
-                   when p.partition is null then 'point_taken' -- there is no such partition, so no lease
+                   when p.partition is null then 'point_taken' -- the partition does not exist, so the caller cannot hold its lease
                    when coalesce(a.epoch, s.epoch) <> s.epoch and a.last >= coalesce((
                        select p.same_below from leat.past_epochs p where p.channel_id = a.channel and p.epoch = a.epoch), 0) then 'epoch_changed'
                    when bool_or(c.place is null) over (partition by a.n) then 'busy'
@@ -154,7 +154,7 @@ begin
                bool_or(j.lease is not null) as renewed,
                (array_agg(j.actor order by j.last desc nulls last))[1] as actor
         from judged j
-        where j.code in ('', 'commit_behind', 'offset_ahead') -- the lease is valid
+        where j.code in ('', 'commit_behind', 'offset_ahead') -- these results imply a valid lease, which is renewed
         group by j.channel, j.point, j.partitions, j.partition, j.place
     ), updated as (
         update leat.point_cursors c
@@ -221,7 +221,8 @@ begin
 end
 $$;
 
--- Resets a point to where its read model is, unless it has begun another generation.
+-- Resets a point to the offset of its read model, unless its generation has changed meanwhile, for example by another
+-- reset.
 create function leat_core.align_point(stream text, point text, known_generation bigint, place bigint, actor text) returns void
 language plpgsql set search_path = '' as $$
 declare

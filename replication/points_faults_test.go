@@ -104,13 +104,14 @@ func TestG9HeldPoint(t *testing.T) {
 	}
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
-	// An abandoned commit may still land, so it names the same offset as the one that waits.
+	// A commit that times out may still be applied, so this one uses the same offset as the commit that is still
+	// waiting.
 	require.ErrorIs(t, held.Commit(short, map[int]eventstore.Offset{0: 6}), context.DeadlineExceeded)
 	require.Empty(t, waits)
 	release()
 	for range 2 {
 		if err := <-waits; err != nil {
-			refused(t, eventstore.CommitBehind, err) // the lower commit, if it came after the other one
+			refused(t, eventstore.CommitBehind, err) // the commit of the lower offset fails if it ran second
 		}
 	}
 	require.Equal(t, []eventstore.Offset{7}, l.positions("held"))
@@ -141,7 +142,7 @@ func TestG9HeldPartition(t *testing.T) {
 	release()
 	for range 2 {
 		if err := <-waits; err != nil {
-			refused(t, eventstore.CommitBehind, err) // partition 1, if the commit for all came first
+			refused(t, eventstore.CommitBehind, err) // partition 1's commit fails if the commit for all partitions ran first
 		}
 	}
 	require.Equal(t, []eventstore.Offset{9, 9, 9}, l.positions("p"))
@@ -219,7 +220,7 @@ func TestSleepingBroker(t *testing.T) {
 	takes := other.join(eventstore.SubscribeRequest{Point: "taken"})
 	refused(t, eventstore.PointTaken, member.Commit(ctx, map[int]eventstore.Offset{0: 50}))
 
-	run(t, l.Run) // the broker continues
+	run(t, l.Run) // the suspended broker resumes
 	refused(t, eventstore.PointTaken, ends(t, taken))
 	require.Equal(t, map[int]eventstore.Offset{0: 0}, must(takes.Next()))
 	require.Eventually(t, func() bool {

@@ -145,7 +145,7 @@ func (m *pointModel) operate() {
 	cursors := m.positions(m.point)
 	next := cursors[m.random.IntN(len(cursors))]
 	switch m.random.IntN(6) {
-	case 0: // reset to an in-progress message, so that only the generation marks its commit as stale
+	case 0: // reset to a message being processed, so its stale commit has a valid-looking offset
 		if r := m.readers[len(m.readers)-1]; len(r.inbox) > 0 {
 			require.NoError(m.t, m.Reset(ctx, "operator", "s", m.point, from(r.inbox[0].offset)))
 			m.transact(r, 0)
@@ -159,7 +159,7 @@ func (m *pointModel) operate() {
 		m.accepted(err)
 	case 4:
 		m.accepted(m.Commit(ctx, "operator", "s", m.point, none, eventstore.StreamPosition{Offset: next}))
-	case 5: // as retention does before it trims
+	case 5: // advance the point as retention does before it trims the stream
 		m.must(`select leat_core.pass_trimmed(c.id, 0, $1) from leat.channels c where c.name = 's'`, min(next+10, 60))
 	}
 }
@@ -168,7 +168,7 @@ func (m *pointModel) act(r *modelReader) {
 	switch n := m.random.IntN(100); {
 	case n < 2 && r.sub != nil:
 		r.sub.Close()
-	case n < 6 && r.sub != nil: // its broker is killed, or sleeps for longer than its leases
+	case n < 6 && r.sub != nil: // the reader's broker is killed, or is suspended until its leases expire
 		if n < 4 {
 			r.sub.Crash()
 		}
@@ -229,7 +229,8 @@ func (m *pointModel) commit(r *modelReader, one modelMessage, manual bool) {
 	}
 }
 
-// transact handles a message only if its commit is accepted. The earlier ones may be unhandled, and must then prevent that.
+// transact counts a message as handled only if its commit is accepted. The commit must be refused if earlier messages
+// are still unhandled.
 func (m *pointModel) transact(r *modelReader, i int) {
 	one := r.inbox[i]
 	var moved bool

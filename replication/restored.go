@@ -12,8 +12,8 @@ import (
 // errRestored is the cause of errors that end subscriptions after a restore of the database.
 var errRestored = errors.New("the database was restored")
 
-// restored ends a ring whose stream is gone, or has another epoch, after a restore of the database. The
-// subscriptions get the error of a reader that resumes beyond the end of their epoch.
+// restored fails a ring buffer after a database restore has removed its stream or started a new epoch. Its
+// subscriptions get the same error as a reader that resumes at an offset that the restore has undone.
 func (h *Hub) restored(ctx context.Context, r *ring) error {
 	_, _, err := h.findStart(ctx, r.name, eventstore.Start{Kind: eventstore.StartOffset, Offset: math.MaxInt64, Epoch: r.epoch})
 	e, ok := errors.AsType[*eventstore.Error](err)
@@ -26,7 +26,7 @@ func (h *Hub) restored(ctx context.Context, r *ring) error {
 	return nil
 }
 
-// outlived reports whether a restore has ended the ring's epoch.
+// outlived reports whether a database restore has changed the stream's epoch since the ring buffer was created.
 func (r *ring) outlived(s streamState) bool { return !s.deleted && s.epoch != r.epoch }
 
 // resubscribe is the retryable error of a subscription that has lost nothing in a restore. A new subscription

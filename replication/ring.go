@@ -8,10 +8,9 @@ import (
 	"leat/eventstore"
 )
 
-// ring holds the newest messages of a stream that has subscriptions: the offsets from base
-// to end, without gaps. A slot may be empty for a while: its message is committed, and a
-// filler reads it from the table. Subscriptions get the messages before ready, which is the
-// first empty slot.
+// ring is a ring buffer with the newest messages of a subscribed stream: the contiguous offsets from base to end. A
+// slot may be empty until a background worker loads its committed message from the log table. Subscriptions get the
+// messages before ready, which is the first empty slot.
 type ring struct {
 	channel eventstore.ChannelID
 	name    string
@@ -27,9 +26,9 @@ type ring struct {
 	end      eventstore.Offset
 	bytes    int
 	anchored bool              // the ring knows an offset, so base, ready and end are valid
-	synced   int               // hub generation in which the stream's end was last queried
+	synced   int               // value of Hub.generation when the stream's end offset was last queried
 	first    eventstore.Offset // the stream's first offset, as far as known
-	closed   bool              // the stream takes no messages after final
+	closed   bool              // the stream is closed, and ends at the offset in final
 	final    eventstore.Offset
 	err      *eventstore.Error // why the ring ended
 	wake     chan struct{}     // closed when there are more messages; nil while no subscription waits
@@ -50,8 +49,8 @@ type ring struct {
 	backoff time.Duration // retry delay of the worker that fills the ring
 
 	// Only Hub.watch uses these fields.
-	agreed   bool // at the last poll, the ring's end and mark matched the database
-	agreedIn int  // hub generation of that poll
+	agreed   bool // at the last poll, the end offset and last delivered row matched the database
+	agreedIn int  // value of Hub.generation when the ring was last compared with the database
 }
 
 type ringLimits struct{ messages, bytes int }
@@ -211,7 +210,7 @@ func (r *ring) hole() (from, to eventstore.Offset, before *eventstore.StreamMess
 type span struct {
 	base, end eventstore.Offset // end is the offset after the last known commit
 	first     eventstore.Offset // the stream's first offset
-	closed    bool              // there will be no messages from final on
+	closed    bool              // the stream is closed, and ends at the offset in final
 	final     eventstore.Offset
 	wake      <-chan struct{} // closed when there are more messages; nil if there are messages now
 }
@@ -227,7 +226,7 @@ func (r *ring) read(n eventstore.Offset, room int) ([]*eventstore.StreamMessage,
 	if !idle || s.wake != nil {
 		return messages, s, err
 	}
-	r.mu.Lock() // wake does not exist yet: this caller makes it
+	r.mu.Lock() // take the write lock to create the wake channel, which does not exist yet
 	defer r.mu.Unlock()
 	messages, s, err = r.readLocked(n, room)
 	if err == nil && len(messages) == 0 && n >= s.base {

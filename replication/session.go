@@ -45,7 +45,7 @@ type session struct {
 	wire      io.Reader    // the raw, unbuffered connection
 	ended     func() error // returns why the session has to stop; nil before the replication starts
 	due       time.Time    // when the next status update is due
-	wanted    time.Time    // when Wanted was last true
+	wanted    time.Time    // when the broker last needed the WAL (see TailConfig.Wanted)
 	heard     time.Time    // when the server last sent data
 	received  pglogrepl.LSN
 	unflushed int  // number of messages since the last flush
@@ -243,7 +243,7 @@ func (s *session) look(now time.Time) error {
 // Within delays the flush until all rows of a transaction have arrived.
 func (s *session) Within(transaction bool) { s.within = transaction }
 
-// Wants asks the sink.
+// Wants reports whether the sink needs the messages of a stream.
 func (s *session) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
 	return s.tail.cfg.Sink.Wants(channel, end)
 }
@@ -254,7 +254,7 @@ func (s *session) Message(channel eventstore.ChannelID, message *eventstore.Stre
 	s.passed()
 }
 
-// Batch passes a row of copies to the sink.
+// Batch tells the sink about n routed copies that share one log row.
 func (s *session) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
 	s.tail.cfg.Sink.Batch(channel, first, n)
 	s.passed()

@@ -62,7 +62,7 @@ func (w wakes) next(t *testing.T) []eventstore.ChannelID {
 func (w wakes) all(t *testing.T) {
 	t.Helper()
 	for w.next(t)[0] != eventstore.AnyChannel {
-		continue // an earlier notification
+		continue // skip a notification from before the reconnect
 	}
 }
 

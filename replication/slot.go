@@ -43,10 +43,10 @@ func (s *session) createSlot(ctx context.Context) error {
 
 var errSlotStuck = errors.New("the server does not respond, although the slot waits for no transaction")
 
-// watchSlot reports which transaction the slot waits for. If the slot waits for no
-// transaction, the connection is dead, and watchSlot gives it up.
+// watchSlot reports which transaction is blocking the creation of the replication slot. If creation stalls with no such
+// transaction, it assumes that the connection is dead and gives up.
 func (s *session) watchSlot(ctx context.Context, giveUp context.CancelCauseFunc) {
-	waits := time.Now() // when it last waited for a transaction
+	waits := time.Now() // when slot creation was last seen waiting for a transaction
 	for {
 		select {
 		case <-ctx.Done():

@@ -19,8 +19,8 @@ type streamState struct {
 	deleted   bool
 	first     eventstore.Offset
 	end       eventstore.Offset
-	successor eventstore.Position // the epoch of the stream that now has the name, or 0
-	resume    eventstore.Offset   // first offset of the successor stream
+	successor eventstore.Position // epoch of a new stream that has reused this stream's name, or 0
+	resume    eventstore.Offset   // first offset of the new stream that has reused the name
 	same      bool                // the log still has the last delivered row (the mark)
 	closed    bool                // there will be no messages after end
 }

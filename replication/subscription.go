@@ -34,7 +34,7 @@ type Subscription struct {
 	start      func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
 	cancel     context.CancelFunc                                // cancels the running page read
 	closed     chan struct{}
-	acked      chan struct{} // tells Next that the window has room
+	acked      chan struct{} // tells Next that the flow-control window has room
 	arrived    chan struct{} // tells Next that a page has arrived
 
 	// Only Next uses these fields.
@@ -152,7 +152,7 @@ func (s *Subscription) attach(ctx context.Context) (err error) {
 	}
 	otherEpoch := s.ring.epoch != s.stream.epoch
 	if otherEpoch {
-		s.hub.newGeneration() // sync determines whether the ring or the subscription is stale
+		s.hub.newGeneration() // the ring buffer's epoch and ours differ: force a recheck to see which is stale
 	}
 	if err = s.hub.sync(ctx, s.ring, s.stream.name); err == nil && !otherEpoch {
 		return nil
@@ -160,7 +160,7 @@ func (s *Subscription) attach(ctx context.Context) (err error) {
 	forgotten := s.hub.ringOf(s.stream.channel) != s.ring
 	s.hub.detach(s.ring)
 	switch {
-	case forgotten && (isAhead(err) || otherEpoch): // the lost messages only affect earlier subscriptions
+	case forgotten && (isAhead(err) || otherEpoch): // the stale ring buffer was discarded, so retry with a new one
 		return s.attach(ctx)
 	case err == nil || errors.Is(err, errRestored):
 		return resubscribe(s.stream.name)

@@ -167,7 +167,7 @@ func TestF32PublicationDropped(t *testing.T) {
 	put(t, pool, 1, 1)
 	require.Equal(t, eventstore.Offset(1), tl.sink.next(t, 1)[0].Offset)
 
-	// The tail notices this with the next message, without a new connection.
+	// The WAL tail notices the dropped publication at the next message, without having to reconnect first.
 	exec(t, pool, `drop publication leat_streams`)
 	put(t, pool, 1, 2)
 	tl.live(t, 7)

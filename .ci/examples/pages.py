@@ -7,7 +7,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(?P<info>[^\n]*)\n(?P<text>.*?)^```$|^<!-- smoke: (?P<hidden>[^\n]*) -->$", re.M | re.S)
 FILE_NAME = re.compile(r"(?:#|//) (_try/[\w-]+\.(?:go|py|mts|yml))\n")
-NUMBER = r"-?\d(?:[\d.,:]|-\d|T\d)*(?:Z|[nµm]?s\b)?"  # also a receipt, a time or a duration
+NUMBER = r"-?\d(?:[\d.,:]|-\d|T\d)*(?:Z|[nµm]?s\b)?"  # also matches a receipt, a time or a duration
 OPTION = re.compile(r"prometheus|until-output|exit=\d+")
 
 
@@ -63,7 +63,7 @@ class Page:
 
 def read(name: str) -> Page:
     page, text = Page(name), (ROOT / name).read_text()
-    last: Step | None = None  # the commands to which an output block belongs
+    last: Step | None = None  # the latest command block, to which the next output block belongs
     borrowed: dict[str, str] = {}
     for block in BLOCK.finditer(text):
         line = text.count("\n", 0, block.start()) + 1

@@ -20,9 +20,9 @@ import pages
 import programs
 from pages import ROOT, Failure, Page, Step
 
-TIMEOUT = 120  # seconds for a block, or for a broker to start
-PORTS: tuple[str, ...] = "8080", "8443", "8444", "9099", "5672", "4222", "9092"  # that examples listen on or connect to
-PORTS += tuple(map(str, range(8331, 8339)))  # SeaweedFS
+TIMEOUT = 120  # seconds allowed for a code block to run, or for a broker to start
+PORTS: tuple[str, ...] = "8080", "8443", "8444", "9099", "5672", "4222", "9092"  # ports used by the examples
+PORTS += tuple(map(str, range(8331, 8339)))  # ports of the SeaweedFS object store
 SEAWEEDFS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "leat/seaweedfs/bin"
 MAKE = re.compile(r"^make (run|build|test\S*|torture)\b.*\n", re.M)
 PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/\S+")
@@ -98,7 +98,7 @@ class Broker:
     def stop(self) -> int:
         process, self.process = self.process, None
         if process and process.poll() is None:
-            try:  # the broker itself, because make would hide how it ends
+            try:  # signal the broker directly, because its parent make would hide its exit status
                 os.kill(int((self.work / "data/lock").read_text().split()[0]), signal.SIGTERM)
             except (FileNotFoundError, IndexError, ProcessLookupError):
                 process.terminate()
@@ -152,7 +152,7 @@ class Terminal:
 
     def run(self, step: Step, script: str) -> None:
         self.script.write_text(script)
-        self.out.unlink(missing_ok=True)  # a background job may still write to it
+        self.out.unlink(missing_ok=True)  # use a new file: a background job may still write to the old one
         self.out.touch()
         block = f". {self.script} >{self.out} 2>&1 </dev/null"
         if "until-output" in step.options:
@@ -189,9 +189,11 @@ def follow(page: Page, broker: Broker, commands: Callable[[], dict[str, str]]) -
                 continue
             script = broker.local(step.script)
             if any(command not in commands() for command in PROGRAM.findall(script)):
-                continue  # programs.build has reported why
+                continue  # programs.build has already reported the failure
             try:
-                # A reader runs the broker in another terminal. The program is built, and CI has run the tests.
+                # Of a page's make commands, only "make run" is needed: it starts the broker, as a
+                # reader would in another terminal. The others are skipped, because the program is
+                # already built and CI has run the tests.
                 for make in MAKE.finditer(script):
                     if make[1] == "run":
                         broker.start(*shlex.split(make[0], comments=True)[2:])
@@ -231,7 +233,7 @@ def main() -> None:
     except Failure as failure:
         sys.exit(f"smoke: {failure}")
     sessions = [[page for page in manual if not page.own_broker], *([page] for page in manual if page.own_broker)]
-    with ThreadPoolExecutor(3) as threads:  # they mostly wait
+    with ThreadPoolExecutor(3) as threads:  # the example sessions mostly wait, so run several at once
         sys.exit(not all(list(threads.map(session, filter(None, sessions)))))
 
 

@@ -94,7 +94,7 @@ def command_breaks(path: tuple[str, ...], before: str, new: Version) -> Iterator
         if name in listed:
             yield from (f"{command} {name} {line}" for line in missing(facts, listed[name]))
             continue
-        for spelling in (name, *(fact for fact in facts if fact.startswith("-"))):  # it may be hidden
+        for spelling in (name, *(fact for fact in facts if fact.startswith("-"))):  # try it: --help omits hidden flags
             if re.search("unknown (shorthand )?flag", help_text(new, *path, f"{spelling}=1")):
                 yield f"{command} {spelling}: removed"
 
@@ -106,7 +106,7 @@ def python_package(version: Version) -> griffe.Object | griffe.Alias:
 
 def python(old: Version, new: Version) -> Iterator[str]:
     for change in griffe.find_breaking_changes(python_package(old), python_package(new)):
-        if change.kind != griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:  # that compares source text
+        if change.kind != griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:  # this kind only compares source text
             yield f"{change.obj.path}: {change.kind.value}"
 
 
@@ -117,7 +117,8 @@ def typescript(old: Version, new: Version) -> Iterable[str]:
     options = "--noCheck", "--noResolve", "--target", "esnext", "--outDir", ROOT / client / "dist/tests"
     run(ROOT / client / "node_modules/.bin/tsc", ROOT / client / "src/tests/exports.ts", *options)
     copy = Path(shutil.copytree(old.source / client / "src", new.store / old.source.name))
-    # The API types are generated from what the openapi gate compares.
+    # Give both versions the current API types: they are generated from the OpenAPI document, which
+    # has its own compatibility check.
     (copy / "openapi.ts").write_text(f"export * from {json.dumps(str(ROOT / client / 'src/openapi.js'))}")
     report = run("node", ROOT / client / "dist/tests/exports.js", ROOT / client / "src/index.ts", copy / "index.ts")
     return list(json.loads(report)[0])

@@ -83,10 +83,10 @@ func compare(out io.Writer, oldFile, newFile string) error {
 	return nil
 }
 
-// These prefixes make a merged name exported or unexported.
+// When all packages are merged into one, these prefixes keep each identifier exported or unexported.
 const public, private = "X·", "x·"
 
-// noise matches what the merge adds to a message.
+// noise matches the name prefixes that merging the packages adds to apidiff's messages.
 var noise = regexp.MustCompile(`^\S*module\.|` + public + "|" + private)
 
 // load returns a stored module as one package, with names such as X·api/client.New.
@@ -99,7 +99,8 @@ func load(file string) (*types.Package, error) {
 	if err := gob.NewDecoder(bytes.NewReader(data)).Decode(&stored); err != nil { //nolint:gosec // the file is one that this program wrote
 		return nil, fmt.Errorf("read %s: %w", file, err)
 	}
-	// A package adds the unexported types that it exposes to those that it imports, so all are read before the merge.
+	// Read all packages before merging them, because reading one can add unexported types to the packages that it
+	// imports.
 	positions, loaded := token.NewFileSet(), map[string]*types.Package{}
 	for _, s := range stored {
 		if _, err := gcexportdata.Read(bytes.NewReader(s.ExportData), positions, loaded, s.Path); err != nil {
@@ -113,7 +114,7 @@ func load(file string) (*types.Package, error) {
 	return merged, nil
 }
 
-// merge moves the objects of p, which has that path in its module, into merged.
+// merge moves the declarations of package p into merged. path is p's import path within its module.
 func merge(merged, p *types.Package, path string) {
 	importable := p.Name() != "main" && !strings.Contains(p.Path()+"/", "/internal/")
 	for _, name := range p.Scope().Names() {

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// The declarations of the packages m/a, m/b and m/internal/c. The first imports the others, and m/b imports the last.
+// module holds the source of the test packages m/a, m/b and m/internal/c. m/a imports both others, and m/b imports
+// m/internal/c.
 type module struct{ a, b, c string }
 
 const (
@@ -27,7 +28,7 @@ func TestMovesAndAliases(t *testing.T) {
 
 	for name, test := range map[string]struct {
 		before, after module
-		want          string // a part of the report; without one, the change is compatible
+		want          string // expected substring of the report; empty if the change is compatible
 	}{
 		"moved behind an alias":     {declared, aliased, ""},
 		"moved back from an alias":  {aliased, declared, ""},

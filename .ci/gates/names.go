@@ -25,7 +25,7 @@ func names(out io.Writer, file string) error {
 		object := module.Scope().Lookup(name)
 		exported = append(exported, object)
 		if named, ok := types.Unalias(object.Type()).(*types.Named); ok && isType(object) {
-			s.seen[named.Obj()] = true // its members go by the exported name, wherever it is declared
+			s.seen[named.Obj()] = true // list this type's members only under its exported name, even if that is an alias
 		}
 	}
 	for _, object := range exported {
@@ -75,7 +75,7 @@ func (s surface) addMember(owner string, member types.Object) {
 	}
 }
 
-// reach follows the type of something that has this name to the module's other types.
+// reach walks t, the type of the named declaration, and adds the members of the module's types that it refers to.
 func (s surface) reach(name string, t types.Type) {
 	switch t := types.Unalias(t).(type) {
 	case *types.Named:
@@ -89,7 +89,7 @@ func (s surface) reach(name string, t types.Type) {
 	case *types.Struct:
 		for field := range t.Fields() {
 			s.addMember(name, field)
-			// The fields behind an embedded pointer may lead back here.
+			// Recurse into embedded structs, but not embedded pointers, which could form a cycle.
 			if embedded, ok := field.Type().Underlying().(*types.Struct); ok && field.Embedded() {
 				s.reach(name, embedded)
 			}

@@ -42,7 +42,7 @@ class Version:
         file = self.store / name
         if not file.exists():
             self.store.mkdir(exist_ok=True)
-            partial = self.store / f"{name}.{os.getpid()}"  # another run may compute it too
+            partial = self.store / f"{name}.{os.getpid()}"  # per process: a concurrent run may write it too
             partial.write_bytes(compute())
             partial.replace(file)
         return file
@@ -51,7 +51,8 @@ class Version:
         return self.stored("go.api", lambda: run(go_gate(), "store", self.source))
 
     def openapi(self) -> Path:
-        # oasdiff permits the removal of what is deprecated. Leat does not.
+        # oasdiff allows removing deprecated parts of an API, but Leat counts that as a breaking
+        # change.
         return self.stored(
             "openapi.json",
             lambda: json.dumps(served(self)[0]).replace('"deprecated": true', '"deprecated": false').encode(),

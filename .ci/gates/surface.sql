@@ -1,11 +1,13 @@
 -- Prints one line for each thing that a SQL program can rely on. A later release has to print the same lines.
 
--- Every call with positional or named arguments, with each result column, and with each role that may make it.
+-- Lists every way to call each public function, with positional or named arguments, along with its result columns and
+-- the roles that may call it.
 with public as (
     select p.*
     from pg_proc p
     where p.pronamespace = 'leat'::regnamespace
-      -- Without leat_core, internal functions share the schema, and the README names the public ones.
+      -- Releases without the leat_core schema keep internal and public functions together, so their README decides
+      -- which are public.
       and (to_regnamespace('leat_core') is not null or p.proname = 'make_partitions'
            or strpos(:'readme', 'leat.' || p.proname || '(') > 0 and p.proargtypes[0] <> 'leat.channels'::regtype)
 ), arguments as (

@@ -24,7 +24,7 @@ def signature(name: str, function: griffe.Function) -> str:
     kinds = griffe.ParameterKind
     parts: list[str] = []
     before: griffe.ParameterKind | None = None
-    for parameter in list(function.parameters)[1:]:  # without self
+    for parameter in list(function.parameters)[1:]:  # skip the self parameter
         if before == kinds.positional_only != parameter.kind:
             parts.append("/")
         if parameter.kind == kinds.keyword_only and before not in (kinds.keyword_only, kinds.var_positional):
@@ -66,7 +66,8 @@ def section(cls: griffe.Class) -> Iterator[str]:
         yield signature(cls.name, constructor)
         yield from documentation(constructor)
     public = [member for name, member in members.items() if not name.startswith("_")]
-    # Other attributes repeat a constructor's parameters, or are Client's wrappers of AsyncClient's methods.
+    # Document attributes only for dataclasses. In other classes they repeat the constructor's
+    # parameters, or are Client's wrappers of AsyncClient's methods.
     if "dataclass" in cls.labels:
         yield "\n".join(attribute(member) for member in public if isinstance(member, griffe.Attribute))
     for member in public:

@@ -79,7 +79,8 @@ func TestLastUse(t *testing.T) {
 	require.NotNil(t, lastUse())
 }
 
-// A failover loses the last change, which the guard has seen, and another change follows at once. The guard notices it.
+// The guard refreshes its cached users even if a failover loses the last change that it saw and another change follows
+// at once.
 func TestLostChange(t *testing.T) {
 	t.Parallel()
 	pool, guard, secret := setup(t)
@@ -89,7 +90,7 @@ func TestLostChange(t *testing.T) {
 		require.NoError(t, guard.Refresh(t.Context()))
 	}
 	broker := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
-	exec(`insert into leat.passwords select name, 'hash' from leat.users`) // so that the token is not the only credential
+	exec(`insert into leat.passwords select name, 'hash' from leat.users`) // add a password, so that the token is not the user's only credential
 	exec(`create table before as select version from leat.access`)
 	_, err := broker.CreateUser(t.Context(), "test", commands.UserSpec{Name: "lost"})
 	require.NoError(t, err)
@@ -153,7 +154,7 @@ func TestDatabaseHangs(t *testing.T) {
 	}
 }
 
-// Only the common name of a certificate counts. When the certificate expires, so do its connections.
+// Only the common name of a client certificate identifies the user. Connections close when their certificate expires.
 func TestCertificates(t *testing.T) {
 	t.Parallel()
 	_, guard, _ := setup(t)

@@ -281,7 +281,8 @@ func (g *Guard) Scope(id Identity) string {
 	return fmt.Sprintf("%s %q", u.Role, u.Permissions)
 }
 
-// Session describes a session of the identity, which will not outlive its credentials.
+// Session returns the spec of a new login session for the identity. The session will not outlive the identity's
+// credentials.
 func (i Identity) Session(secret commands.Secret) commands.SessionSpec {
 	spec := commands.SessionSpec{User: i.User, Claims: i.claims, Login: i.login, Secret: secret}
 	if !i.ends.IsZero() {

@@ -151,7 +151,7 @@ func (s *state) admit(who person) (Identity, error) {
 	if len(identity.claims) > 0 {
 		return identity, nil
 	}
-	near := []string{} // near misses: claims with a mapped name but another value
+	near := []string{} // near misses: claims that would map to a user if they had another value
 	for _, claim := range who.claims {
 		name, _, _ := strings.Cut(claim, "=")
 		for known := range s.claims {
@@ -245,7 +245,7 @@ var errWrongPassword = unauthenticated("The name or the password is wrong.")
 func (g *Guard) byPassword(ctx context.Context, name, password, address string) (Identity, error) {
 	id := g.named(name)
 	if key := g.passwords.keyOf(name, id.password, password); !g.passwords.knows(key) {
-		// Parallel requests of a client share one check.
+		// Concurrent requests with the same credentials share one password verification.
 		checked, err, _ := g.passwords.checks.Do(string(key[:]), func() (any, error) { return g.checkPassword(ctx, name, password, address) })
 		id, _ = checked.(Identity)
 		if err != nil {
@@ -256,8 +256,8 @@ func (g *Guard) byPassword(ctx context.Context, name, password, address string) 
 	return id, err
 }
 
-// named returns the identity of a user with a password. If there is no such user, it has no name: the name may be a
-// password that was typed into the wrong field.
+// named returns the identity to check a password against. For an unknown user the identity has no name, because the
+// given name may be a password typed into the wrong field.
 func (g *Guard) named(name string) Identity {
 	if u := g.state.Load().users[name]; u != nil {
 		return Identity{User: name, password: u.Password}
@@ -270,7 +270,7 @@ func (g *Guard) checkPassword(ctx context.Context, name, password, address strin
 	if err := p.take(name, address); err != nil {
 		return g.named(name), err
 	}
-	looked := g.refreshThrottled(ctx) // for known users too, so that timing does not reveal who exists
+	looked := g.refreshThrottled(ctx) // reload users even if this one is known, so that timing does not reveal who exists
 	id := g.named(name)
 	if !commands.CheckPassword(id.password, password) {
 		return id, cmp.Or(looked, errWrongPassword)

@@ -60,7 +60,7 @@ type issuer struct {
 
 // discovery holds the results of OIDC discovery.
 type discovery struct {
-	name     string // the iss claim of its tokens
+	name     string // the iss claim of the issuer's tokens
 	endpoint oauth2.Endpoint
 	scopes   []string
 	keys     oidc.KeySet
@@ -158,14 +158,14 @@ func (i *issuer) verify(ctx context.Context, text string) (*oidc.IDToken, error)
 	if err != nil {
 		return nil, err
 	}
-	byURI := hintsOf(text).Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Entra's application ID URI
+	byURI := hintsOf(text).Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Microsoft Entra's v1.0 tokens may have the application ID URI as their audience
 	if i.Client == "" || (!byURI && !slices.Contains(token.Audience, i.Client)) {
 		return nil, unauthenticated("The token is not valid: expected audience %q got %.300s.", i.Client, fmt.Sprintf("%q", token.Audience))
 	}
 	return token, nil
 }
 
-// verifyIssued checks everything but the audience.
+// verifyIssued verifies an OIDC token, except for its audience claim.
 func (i *issuer) verifyIssued(ctx context.Context, text string) (*oidc.IDToken, error) {
 	told, err := i.discover(cmp.Or(i.entraV1(hintsOf(text)), i.URL))
 	if err != nil {

@@ -19,7 +19,7 @@ const (
 	Read
 	Operate    // change the broker as a whole
 	Administer // change users and tokens
-	SignedIn   // every user has it
+	SignedIn   // a right that every authenticated user has
 	Everyone   // needs no credentials
 )
 
@@ -29,7 +29,8 @@ const OnChannel = Configure | Publish | Consume | Recover | Read
 // NameCause is the right that a publisher needs on a message's channel to name that message as a cause.
 const NameCause = Consume | Read
 
-// ForeignCause is the error for a publisher without NameCause. It does not tell whether the message exists.
+// ForeignCause returns the error for a publisher who names a message as a cause without the right to consume or read
+// its channel. It does not reveal whether the message exists.
 func ForeignCause(id Identity) error {
 	e := eventstore.NewError(api.Forbidden, "names a message that is in no channel that the user %s may read or consume", id.User)
 	e.Field = "causedBy"
@@ -103,7 +104,7 @@ func together(name string, users []*user) *user {
 	}
 	sum := &user{User: queries.User{Name: name}}
 	for _, u := range users {
-		if u.role > sum.role { // a role has all rights of those below it
+		if u.role > sum.role { // keep the highest role, which includes the rights of all lower ones
 			sum.role, sum.Role = u.role, u.Role
 		}
 		sum.some = append(sum.some, u.some...)

@@ -29,11 +29,11 @@ func (g *Guard) SeesAll(id Identity, vhost string) bool {
 	return g.Member(id, vhost) || g.Check(id, OnChannel, "") == nil
 }
 
-// SeesFrom is Sees for a client that is connected to the virtual host from.
+// SeesFrom reports whether a client that is connected to the virtual host from may know that a channel exists.
 //
-// A channel with no recorded virtual host is also addressable from virtual hosts whose prefix is shorter than that of
-// its own. Their permissions would match that name and allow everything, so their members need full rights on the
-// channel itself.
+// A channel with no recorded virtual host belongs to one by its name prefix, but virtual hosts with a shorter prefix
+// can address it too. Their permissions would match the name and allow everything, so their members need full rights on
+// the channel itself.
 func (g *Guard) SeesFrom(id Identity, from, vhost, channel string) bool {
 	if !g.Member(id, from) {
 		return g.Check(id, OnChannel, channel) == nil

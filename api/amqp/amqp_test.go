@@ -359,7 +359,7 @@ func TestTransactions(t *testing.T) {
 	require.True(t, ok)
 	require.NoError(t, d.Ack(false))
 	require.NoError(t, ch.TxRollback())
-	require.NoError(t, d.Ack(false)) // the rollback made it unacked again
+	require.NoError(t, d.Ack(false)) // ack again, because the rollback undid the first ack
 	require.NoError(t, ch.TxCommit())
 }
 

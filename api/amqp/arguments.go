@@ -23,7 +23,8 @@ type attributes struct {
 	// Fallback is the channel of a queue's dead-letter exchange, or of an exchange's alternate exchange. It may not
 	// exist yet.
 	Fallback string `json:"fallback,omitempty"`
-	// PolicyArguments is rabbitmq.Translation.PolicyArguments.
+	// PolicyArguments holds the arguments that a RabbitMQ policy overrides with values that no Leat setting can
+	// express.
 	PolicyArguments json.RawMessage `json:"policyArguments,omitempty"`
 	Keyed           bool            `json:"keyed,omitempty"`      // all bindings of this headers exchange store their routing keys
 	Owner           string          `json:"owner,omitempty"`      // id of the broker whose connection has the exclusive queue
@@ -114,7 +115,7 @@ func valuesOf(arguments codec.Table) map[string]any {
 	return values
 }
 
-// compared returns the arguments of a binding as a headers exchange compares them.
+// compared normalizes the arguments of a binding to the form in which a headers exchange matches them.
 func compared(arguments codec.Table) codec.Table {
 	values := slices.Clone(arguments)
 	for i, f := range values {

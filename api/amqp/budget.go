@@ -62,7 +62,8 @@ func (ch *channel) discharge() {
 	ch.progress.Store(idleBody)
 }
 
-// States of channel.progress. Greater values count the seconds without a frame.
+// Values of channel.progress: whether a message body is being received. Greater values count the seconds since its last
+// frame.
 const (
 	idleBody   = 0
 	movingBody = 1

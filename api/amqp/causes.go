@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// causesArgument makes a consumer take part in flows: its deliveries have messageIDHeader, and a transaction
-	// that acks only one of them records it as the cause. RabbitMQ does neither, so both are off by default.
+	// causesArgument is the consumer argument that turns on cause tracking: deliveries carry their message id in a
+	// header, and a transaction that acks exactly one delivery records it as the cause of its publishes. RabbitMQ does
+	// neither, so both are off by default.
 	causesArgument  = "leat-causes"
 	messageIDHeader = "leat-message-id"
 )
@@ -49,7 +50,8 @@ func takeCauses(p *codec.Properties) ([]eventstore.MessageID, error) {
 	return ids, nil
 }
 
-// addCauses adds the headers that tie a delivery to its flow.
+// addCauses adds headers with the ids of the messages that caused this one and, if the consumer opted in, with its own
+// id.
 func (m *outgoing) addCauses() {
 	if m.causedBy != nil {
 		m.more = append(m.more, codec.Field{Name: api.CausedByHeader, Value: api.FormatCauses(m.causedBy)})
@@ -77,7 +79,7 @@ func (c *connection) causeGuard() func(channel string) error {
 	}
 }
 
-// recordsCause reports whether all acks of a transaction are of consumers with causesArgument.
+// recordsCause reports whether all acks of a transaction come from consumers that opted in to cause tracking.
 func recordsCause(list []settled) bool {
 	for _, s := range list {
 		if s.how == acked && (!s.from.causes || !s.acksInQueue()) {

@@ -62,7 +62,8 @@ func TestCauses(t *testing.T) {
 	}
 }
 
-// Retry handlers republish a delivery with its properties. The worker may not name the cause that the broker has put there.
+// Retry handlers republish a delivery with all its headers, including leat-caused-by. Here that header names a message
+// in a channel on which the worker has no rights.
 func TestLimitedWorkerRepublishes(t *testing.T) {
 	t.Parallel()
 	u := administer(t, start(t))

@@ -23,19 +23,19 @@ type channel struct {
 	replies    string       // queue for direct replies, if the client has one
 	content    *publishing  // message whose content is being received
 	last       lastContent
-	charged    int64        // bytes of the memory budget held by content and tx
-	progress   atomic.Int32 // progress in receiving content; see stalled
+	charged    int64        // bytes of the memory budget held by the incomplete message and the open transaction
+	progress   atomic.Int32 // detects a stalled message body: 0 if idle, else 1 + seconds since the last frame
 
 	mu          sync.Mutex
 	closing     bool                 // channel.close was sent, and close-ok is pending
 	shared      int                  // global prefetch, shared by all consumers; 0: no limit
-	consumers   map[string]*consumer // by tag
+	consumers   map[string]*consumer // active consumers by consumer tag
 	cancelled   []*consumer          // cancelled consumers that still have unacked messages
 	gets        map[string]*source   // queues from which basic.get has taken messages
 	tag         uint64               // last delivery tag
 	first       uint64               // lower bound of the tags in unacked
 	unacked     map[uint64]delivered
-	uncommitted int // sum of source.uncommitted
+	uncommitted int // deliveries settled in the open transaction, over all consumers and basic.get
 }
 
 // transaction buffers publishes and settlements until tx.commit.
@@ -85,7 +85,7 @@ func (ch *channel) do(m codec.Method) error { //nolint:cyclop // one case for ea
 	case *codec.ChannelFlowOK:
 		return nil
 	}
-	ch.finish() // the method may depend on earlier messages
+	ch.finish() // store earlier publishes and acks first, since this method may depend on them
 	if ch.isClosing() {
 		return ch.ignore(m)
 	}
@@ -220,7 +220,7 @@ func (ch *channel) ignore(m codec.Method) error {
 	switch m.(type) {
 	case *codec.ChannelCloseOK:
 		ch.connection.forget(ch)
-		ch.release() // finish the cleanup that timeOut began
+		ch.release() // finish the cleanup of a channel that was closed for a processing timeout
 	case *codec.ChannelClose:
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	}

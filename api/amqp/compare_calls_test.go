@@ -17,7 +17,7 @@ func (ch *channel) do(c call) (reply string, err error) {
 		_, err = ch.QueueDeclarePassive(c.Queue, false, false, false, false, nil)
 	case "queue.delete":
 		count, err = ch.QueueDelete(c.Queue, c.is("ifUnused"), c.is("ifEmpty"), false)
-		if c.Queue == streamQueue { // RabbitMQ's counts of a stream lag
+		if c.Queue == streamQueue { // RabbitMQ updates the counts of a stream late, so they cannot be compared
 			count = 0
 		}
 	case "queue.purge":
@@ -145,7 +145,7 @@ func (ch *channel) settle(c call) (err error) {
 	ch.mu.Lock()
 	tag := uint64(c.Tag)
 	if c.Tag > len(ch.unacked) {
-		tag += 1_000_000 // no such delivery
+		tag += 1_000_000 // make it a tag that no delivery has
 	} else if c.Tag > 0 {
 		tag = ch.unacked[c.Tag-1]
 	}
@@ -173,14 +173,14 @@ func (ch *channel) settle(c call) (err error) {
 	return ch.check("amq.direct")
 }
 
-// lastTag is that of the last delivery that is not settled.
+// lastTag returns the tag of the last unsettled delivery.
 func (ch *channel) lastTag() uint64 {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	return slices.Max(append(ch.unacked, 0))
 }
 
-// forget removes deliveries from those that are not settled.
+// forget removes the matching delivery tags from the list of unsettled deliveries.
 func (ch *channel) forget(which func(tag uint64) bool) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()

@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A site is two virtual hosts of a broker.
+// A site is one of the brokers being compared, with the two virtual hosts that the test uses.
 type site struct {
 	amqp, http string // URLs for AMQP and for the management API
 	vhosts     [2]string
@@ -32,7 +32,7 @@ type player struct {
 	t           testing.TB
 	connections [3]*rabbit.Connection
 	channels    [6]*channel
-	monitors    [2]*rabbit.Channel // by virtual host
+	monitors    [2]*rabbit.Channel // channels for polling queue counts, one per virtual host
 	state       map[place]string   // state of each existing queue before the last call
 	latest      map[place]string   // state of each queue after the last call
 	quorum      map[place]bool
@@ -48,7 +48,7 @@ func (p place) String() string { return p.queue + []string{"", " of the second v
 
 func vhostOf(channel int) int { return channel / 4 }
 
-// transactional is the channel with transactions. The others have confirms.
+// transactional is the index of the AMQP channel in transaction mode. The other channels use publisher confirms.
 const transactional = 3
 
 type channel struct {
@@ -66,7 +66,7 @@ type channel struct {
 	shown int
 }
 
-// connect connects a player, and removes what earlier calls may have left behind.
+// connect connects a test client to a broker, and removes what earlier calls may have left behind.
 func connect(t testing.TB, s site) *player {
 	t.Helper()
 	c := &player{t: t, site: s, state: map[place]string{}, quorum: map[place]bool{}}
@@ -248,7 +248,8 @@ func (c *player) probe(connection int) error {
 	return err
 }
 
-// sees returns the reply, what each channel got, and how some of the queues have changed.
+// sees returns the observable result of a call: the reply, what each channel received, and changes in the queues that
+// some selects.
 func (c *player) sees(reply string, some func(place) bool) resp {
 	seen, state := resp{reply}, c.look(some)
 	c.latest = state
@@ -289,10 +290,10 @@ func (c *player) look(some func(place) bool) map[place]string {
 		}
 		queue, err := c.monitors[name.vhost].QueueDeclarePassive(name.queue, false, false, false, false, nil)
 		state[name] = fmt.Sprintf("%d messages, %d consumers", queue.Messages, queue.Consumers)
-		if c.quorum[name] && c.holds(name) { // RabbitMQ counts whoever has a message as a consumer
+		if c.quorum[name] && c.holds(name) { // on a quorum queue, RabbitMQ counts any holder of an unacked message as a consumer
 			state[name] = fmt.Sprintf("%d messages", queue.Messages)
 		}
-		if name.queue == streamQueue { // RabbitMQ's figures are delayed statistics
+		if name.queue == streamQueue { // ignore the counts of a stream, which RabbitMQ takes from delayed statistics
 			state[name] = "exists"
 		}
 		if err != nil {

@@ -48,7 +48,7 @@ func TestRandomCallsLikeRabbitMQ(t *testing.T) {
 	var rounds, calls, differences, races atomic.Int64
 	t.Cleanup(func() { t.Logf("%d calls, %d differences, %d races", calls.Load(), differences.Load(), races.Load()) })
 	for _, vhost := range []string{"/", "a", "b b", "c/c", "d", "é"} {
-		both := pairOf(b, vhost, strings.TrimPrefix(vhost+".x", "/.")) // so that the channel names of x.plain and plain collide
+		both := pairOf(b, vhost, strings.TrimPrefix(vhost+".x", "/.")) // queue x.plain in the first vhost and queue plain in the second compete for one name
 		t.Run(vhost, func(t *testing.T) {
 			t.Parallel()
 			for differences.Load() < mostDifferences && calls.Load() < int64(*randomCalls) {
@@ -76,7 +76,7 @@ func TestRandomCallsLikeRabbitMQ(t *testing.T) {
 	}
 }
 
-// roundNumber returns the number of the nth round to play, and whether there is one.
+// roundNumber returns the number of the nth random test round to run, and whether there is one.
 func roundNumber(t *testing.T, n int64) (int64, bool) {
 	t.Helper()
 	if *onlyRounds == "" {
@@ -95,8 +95,8 @@ func difference(known []responded, other resp) string {
 	return fmt.Sprintf("RabbitMQ answers\n%sLeat answers\n%s", text(known), text([]responded{{known[len(known)-1].call, other}}))
 }
 
-// slowly pauses before the last calls. Both brokers expire, dead-letter and deliver in the background, so a call can overtake an
-// effect that no client sees.
+// slowly replays calls with a pause before each of the last ten. Both brokers expire, dead-letter and deliver in the
+// background, so without the pause a call could race with work that no client can observe.
 func slowly(known []responded) func(*player) *call {
 	next, left := each(known), len(known)
 	return func(c *player) *call {

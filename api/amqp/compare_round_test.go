@@ -17,8 +17,8 @@ type round struct {
 	kinds      map[place]string
 	defaults   [2]string // default queue type by virtual host
 	quorum     bool      // the round may have quorum queues
-	copies     bool      // messages have CC and BCC. Differs: dead-lettering by a message's own key ignores them.
-	rejecting  bool      // some policy may set the overflow
+	copies     bool      // messages have CC and BCC. Differs from RabbitMQ: dead-lettering by their own key ignores both.
+	rejecting  bool      // a generated policy has set the overflow mode, so a full queue may reject publishes
 	leastLimit int       // lowest delivery limit; -1 for none
 	priorities []uint8
 	declared   map[place]call
@@ -36,7 +36,7 @@ func (r *round) flags(names ...string) string {
 
 func newRound(random *rand.Rand) *round {
 	r := &round{Rand: random, kinds: map[place]string{}, declared: map[place]call{}, priorities: []uint8{0, 0, 1, 9, 10, 12, 255}}
-	if r.quorum = r.IntN(3) == 0; r.quorum { // Differs: quorum queues have strict priorities.
+	if r.quorum = r.IntN(3) == 0; r.quorum { // Differs from RabbitMQ: Leat's quorum queues have strict priorities.
 		r.priorities = of(r, []uint8{0}, []uint8{5, 9, 255})
 	}
 	r.copies, r.leastLimit = r.IntN(2) == 0, of(r, -1, 0, 0)
@@ -85,7 +85,7 @@ func (r *round) next(c *player) *call {
 	} else if r.calls > roundCalls {
 		return nil
 	}
-	if c.channels[transactional].open { // Differs: a transaction is routed at commit.
+	if c.channels[transactional].open { // Differs from RabbitMQ: Leat routes a transaction's messages only at commit.
 		made := r.publish(c, place{})
 		made.Exchange, made.Key, made.Expires, made.Priority, made.Headers = r.last.Exchange, r.last.Key, "", r.last.Priority, r.last.Headers
 		made = of(r, made, made, call{Do: "tx.commit"}, call{Do: "tx.commit"}, call{Do: "tx.rollback"})
@@ -96,7 +96,7 @@ func (r *round) next(c *player) *call {
 	made := r.on(c, channel)
 	if made.Channel = channel; made.Do == "basic.publish" {
 		if channel == transactional && (made.Exchange == "front" || slices.Contains(bounded, made.Key)) {
-			made.Exchange, made.Key, made.Expires = "", "plain", "" // Differs: a full queue rolls a transaction back.
+			made.Exchange, made.Key, made.Expires = "", "plain", "" // Differs from RabbitMQ: a full queue rolls back a transaction, so use an unlimited one.
 		}
 		r.last = made
 	}
@@ -118,7 +118,7 @@ func (r *round) on(c *player, channel int) call {
 	case n < 55:
 		return r.consume(c, ch, at)
 	case n < 58 && (r.quorum || channel == transactional || ch.unsettled() > 0 || r.kinds[place{at.vhost, streamQueue}] != ""):
-		return call{Do: "basic.qos", Count: r.IntN(3)} // no global prefetch: RabbitMQ lacks or miscounts it in these cases
+		return call{Do: "basic.qos", Count: r.IntN(3)} // only per-consumer prefetch: here RabbitMQ would lack or miscount a global one
 	case n < 58:
 		return call{Do: "basic.qos", Count: r.IntN(4), With: r.flags("global")}
 	case n < 60:
@@ -144,7 +144,7 @@ func (r *round) change(c *player, at place) call {
 		made := of(r, r.bindings...)
 		made.Do = strings.Replace(made.Do, "bind", "unbind", 1)
 		return made
-	case n < 24: // Differs: a policy that starts to reject publishes drops nothing.
+	case n < 24: // Differs from RabbitMQ: Leat drops no messages when a policy starts rejecting publishes.
 		if made := r.policy(); !r.rejecting || strings.HasPrefix(cmp.Or(c.state[place{at.vhost, "short"}], "0"), "0") {
 			return made
 		}
@@ -157,7 +157,7 @@ func (r *round) change(c *player, at place) call {
 		return call{Do: "exchange.delete", Exchange: of(r, exchanges...), With: r.flags("ifUnused")}
 	case n < 28:
 		return call{Do: "queue.purge", Queue: at.queue}
-	case r.kinds[at] != classic || c.holds(at): // Differs: unacked messages prevent a conditional deletion.
+	case r.kinds[at] != classic || c.holds(at): // Differs from RabbitMQ: in Leat, unacked messages prevent a conditional queue deletion.
 		return call{Do: "queue.delete", Queue: at.queue}
 	default:
 		return call{Do: "queue.delete", Queue: at.queue, With: r.flags("ifUnused", "ifEmpty")}
@@ -166,7 +166,8 @@ func (r *round) change(c *player, at place) call {
 
 var (
 	texts255 = []string{"", "", "a", "ü\x00", `"\`, "(long)255"}
-	// headerValues has each type, and values that JSON lacks. A decimal crashes RabbitMQ in a headers exchange.
+	// headerValues has a value of each AMQP type, including values that JSON cannot represent. A decimal crashes
+	// RabbitMQ in a headers exchange.
 	headerValues = []any{
 		nil, true, "", "a\x00b", "(latin1)caf", "(long)40000", "(bytes)", "(bytes)ab", "(int8)-128", "(uint8)255", "(int16)-32768", "(uint16)65535",
 		"(int32)-2147483648", "(uint32)4294967295", 1, "(int64)-9223372036854775808", "(int64)9007199254740993", "(float32)1.5", "(float64)1",
@@ -186,7 +187,7 @@ func (r *round) publish(c *player, at place) call {
 	if r.IntN(20) == 0 {
 		made.Body = of(r, "", "(long)140000")
 	}
-	empty := strings.HasPrefix(c.state[at], "0 messages") // Differs: messages expire anywhere in a queue.
+	empty := strings.HasPrefix(c.state[at], "0 messages") // Differs from RabbitMQ: Leat expires messages anywhere in a queue, not only at its head.
 	if r.IntN(2) == 0 || at.queue == "brief" && !empty {
 		made.Exchange, made.Key = of(r, exchanges...), of(r, "", "a", "a.b", "a.b.c", "b", "plain")
 		made.Headers = of(r, []rabbit.Table{{}, {"a": "(int8)1"}, {"a": 1, "b": "x"}, {"a": "(int32)2", "b": "x"}, {"a": "1", "b": true}, {"x-own": 1}}...)
@@ -217,9 +218,9 @@ func (r *round) publish(c *player, at place) call {
 // acks randomly chooses the noAck flag for a consumer with this prefetch.
 func (r *round) acks(c *player, at place, prefetch int) string {
 	switch {
-	case at.queue == "short" || at.queue == "tail" || at.queue == "brief": // Differs: a full queue accepts requeues, and a short TTL is extended.
+	case at.queue == "short" || at.queue == "tail" || at.queue == "brief": // Differs from RabbitMQ: Leat requeues into a full queue, and extends a short TTL.
 		return "noAck"
-	case r.kinds[at] == quorum && (prefetch != 1 || c.holds(at) || c.consumed(at) || at.queue == "retry" && r.leastLimit < 0): // Differs: requeues keep their place.
+	case r.kinds[at] == quorum && (prefetch != 1 || c.holds(at) || c.consumed(at) || at.queue == "retry" && r.leastLimit < 0): // Differs from RabbitMQ: requeued messages keep their place in a quorum queue.
 		return "noAck"
 	default:
 		return r.flags("noAck")
@@ -247,7 +248,7 @@ func (r *round) consume(c *player, ch *channel, at place) call {
 func (r *round) settle(unacked int) call {
 	made := call{Do: of(r, "basic.ack", "basic.nack", "basic.reject"), Tag: 1 + r.IntN(unacked)}
 	if r.IntN(50) == 0 {
-		made.Tag += 1000 // no such delivery
+		made.Tag += 1000 // make it a tag that no delivery has
 	}
 	if made.Do != "basic.ack" {
 		made.With = of(r, "", "requeue")

@@ -21,13 +21,13 @@ import (
 // A call is one client request to the broker.
 type call struct {
 	Do         string            `json:"do"`
-	Channel    int               `json:"channel"` // index of one of the player's channels
+	Channel    int               `json:"channel"` // index of the test client's AMQP channel that makes the call
 	Queue      string            `json:"queue,omitempty"`
 	Exchange   string            `json:"exchange,omitempty"`
 	Source     string            `json:"source,omitempty"` // source of an exchange-to-exchange binding
 	Policy     string            `json:"policy,omitempty"`
-	Type       string            `json:"type,omitempty"` // also used for a policy's apply-to, and the default queue type
-	Key        string            `json:"key,omitempty"`  // also the pattern of a policy
+	Type       string            `json:"type,omitempty"` // exchange type, a policy's apply-to, or the default queue type
+	Key        string            `json:"key,omitempty"`  // routing key, or the pattern of a policy
 	With       string            `json:"with,omitempty"` // flags, as in "durable,exclusive"
 	Arguments  rabbit.Table      `json:"arguments,omitempty"`
 	Tag        int               `json:"tag,omitempty"`   // 1-based index among the unacked deliveries; 0: all
@@ -122,7 +122,7 @@ func each(known []responded) func(*player) *call {
 	}
 }
 
-// A recording has a call on a line, and below it the response of RabbitMQ with a tab before each line.
+// read parses a recording: one call per line, each followed by RabbitMQ's response in tab-indented lines.
 func read(t *testing.T, file string) (known []responded) {
 	t.Helper()
 	text, err := os.ReadFile(file)

@@ -16,23 +16,25 @@ const (
 	quorum      = "quorum"
 )
 
-// The names that calls use.
+// The queue and exchange names that the generated calls use.
 var (
 	// Sinks are queues with no effective limit, which can be bound to any exchange. Two have names that collide with
 	// other channels.
 	sinks = []string{"plain", "x.plain", "fanout.exchange", "dead", "urgent", "mine", "while", "single", streamQueue}
 	// These queues drop, reject or dead-letter messages by themselves. Only the exchange "front" routes to them, and
-	// dead letters go only to "tail". Differs: a full queue accepts dead letters, and dead letters that cycle are kept.
+	// dead letters go only to "tail". Differs from RabbitMQ: in Leat, a full queue accepts dead letters, and dead
+	// letters that cycle are kept.
 	bounded = []string{"short", "full", "brief", "retry", "tail"}
 	queues  = slices.Concat(sinks, bounded)
-	// An exchange is bound only to later exchanges in this list. Differs: exchange bindings cannot form a cycle.
+	// An exchange is bound only to later exchanges in this list. Differs from RabbitMQ: Leat's exchange bindings cannot
+	// form a cycle.
 	exchanges = []string{"front", "direct", "amq.topic", "fanout", "topic", "headers", "spare"}
 	policies  = []string{"one", "two", "three"}
 )
 
 const tenYears = "(int64)315360000000" // the longest TTL that RabbitMQ accepts
 
-// harmless has values that suit every classic and quorum queue.
+// harmless lists argument values that are safe to set on any classic or quorum queue.
 var harmless = map[string][]any{
 	"message-ttl":      {3_600_000, "(int32)2147483647", "(uint32)4294967295", tenYears},
 	"expires":          {3_600_000, "(int32)3600000", tenYears},
@@ -107,7 +109,8 @@ func (r *round) deadLetters(queue string) rabbit.Table {
 	return rabbit.Table{"dead-letter-exchange": route[0], "dead-letter-routing-key": route[1]}
 }
 
-// limit picks a maximum length small enough to be reached. Differs: a quorum queue rejects exactly at its limit.
+// limit picks a maximum queue length small enough to be reached. Differs from RabbitMQ: Leat's quorum queues reject
+// exactly at their limit.
 func (r *round) limit(overflows ...string) rabbit.Table {
 	drawn := of(r, rabbit.Table{"max-length": of[any](r, 0, 1, "(int8)2", "(uint8)3")}, rabbit.Table{"max-length-bytes": of(r, 0, 1, 3, 7)})
 	if overflow := of(r, overflows...); overflow != "" {
@@ -124,7 +127,7 @@ func (r *round) declareQueue(at place) call {
 		maps.Copy(arguments, r.some(map[string][]any{"queue-mode": {"lazy"}, "queue-version": {2}, "unknown": {1, "a"}, "single-active-consumer": {false}}))
 	}
 	switch at.queue {
-	case "urgent": // Differs: drop-head drops the oldest message, whatever its priority.
+	case "urgent": // Differs from RabbitMQ: Leat's drop-head drops the oldest message, whatever its priority.
 		arguments["max-priority"] = of[any](r, 0, 1, "(int8)9", "(int32)12", "(uint8)255")
 	case "mine":
 		made.With = of(r, "exclusive", "exclusive,durable")
@@ -154,7 +157,7 @@ func (r *round) declareQueue(at place) call {
 		arguments["queue-type"] = r.kinds[at]
 	}
 	if made.Arguments = withX(arguments); r.kinds[at] == quorum {
-		made.With += "," + quorum // tells the player the queue type
+		made.With += "," + quorum // tells the test client that this is a quorum queue
 	}
 	return made
 }
@@ -167,13 +170,13 @@ func withX(definition rabbit.Table) rabbit.Table {
 	return arguments
 }
 
-// redeclareQueue mostly repeats the first declaration.
+// redeclareQueue generates another declaration of a queue, usually identical to the first.
 func (r *round) redeclareQueue(at place) call {
 	made := r.declared[at]
 	switch n := r.IntN(20); {
 	case n < 5:
 		made = r.declareQueue(at)
-	case n < 7 && r.defaults[at.vhost] == classic: // Differs: arguments and flags of another queue type are accepted.
+	case n < 7 && r.defaults[at.vhost] == classic: // Differs from RabbitMQ: Leat accepts arguments and flags meant for another queue type.
 		made.Arguments = of(r, withX(of(r, invalid...)), withX(of(r, invalid...)), withX(of(r, invalid...)), of(r,
 			rabbit.Table{"x-dead-letter-routing-key": "plain"}, rabbit.Table{"x-message-ttl": "(int64)315360000001"},
 			rabbit.Table{"x-expires": "(int64)315360000001"}, rabbit.Table{"x-message-ttl": "(float64)1000"}))
@@ -252,7 +255,7 @@ func (r *round) bind(at place) call {
 	case slices.Contains(bounded, at.queue):
 		made.Exchange = "front"
 	}
-	if made.Source == "headers" || made.Source == "" && made.Exchange == "headers" { // Differs: arguments without effect do not tell bindings apart.
+	if made.Source == "headers" || made.Source == "" && made.Exchange == "headers" { // Differs from RabbitMQ: Leat merges bindings that differ only in unused arguments.
 		made.Key = of(r, "", "a")
 		made.Arguments = of(r, []rabbit.Table{
 			{"x-match": "all", "a": 1, "b": "x"},

@@ -42,7 +42,7 @@ type connection struct {
 	out      *output
 	reader   codec.Reader
 	reused   codec.Method
-	channels map[uint16]*channel // written under mu, because the hold method reads it
+	channels map[uint16]*channel // written under mu, because the periodic lease extension reads it
 	pending  pending
 	account  budget.Account // memory of pending, uncommitted and incomplete messages
 
@@ -73,7 +73,7 @@ type connection struct {
 	mu        sync.Mutex
 	blocked   int                       // number of operations waiting for the database
 	exclusive map[string]exclusiveQueue // exclusive queues, deleted when the connection closes
-	targets   map[target]string         // cache of the channel name of each target
+	targets   map[target]string         // cache of Leat's channel name for each exchange or queue published to
 }
 
 func newConnection(s *Server, conn net.Conn) *connection {
@@ -159,7 +159,7 @@ func (c *connection) read() error {
 // the broker works on the client's requests.
 func (c *connection) next() (codec.Frame, error) {
 	if len(c.pending.published) > 0 && c.reader.CutShort() && c.hasUnread() {
-		c.reader.ReadOnce() // the first messages of a burst would otherwise get a transaction of their own
+		c.reader.ReadOnce() // read more of a burst before flushing, so that its messages share a transaction
 	}
 	if waiting := c.reader.Waiting(); waiting || c.pending.isLarge() {
 		c.flush()

@@ -133,7 +133,7 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 			go c.channel.timeOut(opened.ProcessingTimeout())
 		}
 	})
-	opened.OnTimeoutChange(func() { _ = opened.Hold(c.connection.work) }) // after an error, connection.hold tries again and logs it
+	opened.OnTimeoutChange(func() { _ = opened.Hold(c.connection.work) }) // ignore an error: the periodic lease extension retries and logs it
 	if opened.Independent() {
 		c.linger = prefetch / 4
 	}
@@ -173,15 +173,15 @@ func (c *consumer) push(from *commands.Consumer) error {
 			if found {
 				continue
 			}
-			prefetch, wait, count = 0, 0, 0 // Next only reports a processing timeout or a disconnect
+			prefetch, wait, count = 0, 0, 0 // fetch no messages; call Next only to learn of a processing timeout or a disconnect
 		}
 		from.SetPrefetch(prefetch)
 		deliveries, err := from.Next(c.life, wait)
 		if temporary(err) {
-			continue // Next backs off before it returns the same error again
+			continue // no busy loop: Next backs off before it returns the same error again
 		}
 		if err == nil {
-			err = c.connection.allowConsume(c.queue) // the user may have lost the right
+			err = c.connection.allowConsume(c.queue) // check again, because the right to consume may have been revoked
 		}
 		if err != nil {
 			return err
@@ -221,7 +221,8 @@ func (c *consumer) lost(err error) {
 	ch := c.channel
 	ch.mu.Lock()
 	delete(ch.consumers, c.tag)
-	// Closing would release the client's unacked messages without counting the attempt.
+	// Keep the consumer open while it has unacked messages, because closing it would release them without counting the
+	// attempt.
 	holds := c.unsettled > 0 && !isCode(err, eventstore.ChannelNotFound)
 	if holds {
 		ch.cancelled = append(ch.cancelled, c)
@@ -270,7 +271,7 @@ func (ch *channel) cancel(m *codec.BasicCancel) error {
 
 // retire closes the cancelled consumers that have no unacked messages left.
 func (ch *channel) retire() {
-	if ch.tx != nil { // the transaction may still settle their messages
+	if ch.tx != nil { // keep cancelled consumers: the transaction may still settle their messages
 		return
 	}
 	var done []*consumer

@@ -16,7 +16,7 @@ const deathsHeader = "leat-deaths"
 // deathReasons maps Leat's dead-letter reasons to RabbitMQ's.
 var deathReasons = map[string]string{"expired": "expired", "queue_full": "maxlen", "retries_exhausted": "delivery_limit"}
 
-// reasonRejected stands for all other reasons.
+// reasonRejected is the x-death reason for all dead-letter reasons that have no RabbitMQ equivalent of their own.
 const reasonRejected = "rejected"
 
 // addDeaths adds RabbitMQ's x-death headers to a dead letter. The delivery then names the exchange that last received

@@ -84,7 +84,7 @@ func TestDeclareOK(t *testing.T) {
 	require.ErrorContains(t, err, "NOT_FOUND")
 
 	require.Eventually(t, func() bool {
-		_, err := b.Channel(t.Context(), "short-lived") // unlike a declaration, this does not reset the expiry
+		_, err := b.Channel(t.Context(), "short-lived") // unlike a redeclaration, this lookup does not restart the queue's expiry timer
 		return err != nil && strings.Contains(err.Error(), "short-lived")
 	}, timeout, 50*time.Millisecond, "x-expires holds for an exclusive queue")
 }
@@ -103,8 +103,8 @@ func TestExclusiveQueueOfDeadBrokerIgnoresLongExpiry(t *testing.T) {
 	require.NoError(t, err)
 	var left []string
 	require.Eventually(t, func() bool {
-		// A broker declares another dead only after serving without interruption for a while, and a loaded machine
-		// causes outages.
+		// Backdate the brokers' uptime on every try. A broker declares another dead only after a period of
+		// uninterrupted service, and an overloaded test machine can interrupt that period.
 		return pool.QueryRow(t.Context(), `
 			with aged as (update leat.brokers set since = now() - interval '1 h', resumed_at = now() - interval '1 h')
 			select array(select name from leat.channels where kind = 'queue' and deleted_at is null)`).Scan(&left) == nil && len(left) < 3

@@ -34,7 +34,8 @@ func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
 	return ch.reply(m.NoWait, &codec.QueueDeleteOK{MessageCount: ready})
 }
 
-// sweptWithin is the timeout of awaitExpiry, which could otherwise wait forever while messages keep expiring.
+// sweptWithin limits the wait for a queue's expired messages to be removed, which could last forever while more keep
+// expiring.
 const sweptWithin = 5 * time.Second
 
 // awaitExpiry waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
@@ -161,8 +162,8 @@ func (c *connection) drop(name string, id eventstore.ChannelID) {
 	}
 }
 
-// awaitRoom waits a limited time for room in the prefetch window. Nothing is claimed meanwhile, so a deleted queue
-// would otherwise go unnoticed.
+// awaitRoom waits for room in the prefetch window. The wait is limited, because a consumer that fetches nothing would
+// not notice the deletion of its queue.
 func (c *consumer) awaitRoom() (bool, error) {
 	if c.await(time.Now().Add(2*time.Second)) > 0 {
 		return true, nil
@@ -183,7 +184,7 @@ func (c *connection) deleteExclusive() {
 	for name := range queues {
 		var found commands.Declared
 		err := c.retryWhileUnavailable(func(ctx context.Context) (err error) {
-			found, err = c.server.Commands.Declared(ctx, name) // ids can repeat after a point-in-time recovery
+			found, err = c.server.Commands.Declared(ctx, name) // look up by name, because channel ids can be reused after a point-in-time recovery
 			return err
 		})
 		if err == nil && attributesOf(found.AMQP).Connection == c.id {

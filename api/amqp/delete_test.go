@@ -112,7 +112,8 @@ func TestDeletionsKeepConfirmedMessages(t *testing.T) {
 	})
 }
 
-// Every first attempt to link a dead-letter or alternate exchange loses its database session.
+// Declarations are not left half done, although every first attempt to link a dead-letter or alternate exchange loses
+// its database session.
 func TestDeclarationsAreWhole(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

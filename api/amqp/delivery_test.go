@@ -14,7 +14,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// scene is a channel of a test, with its queues.
+// scene is the fixture of a subtest: an AMQP channel and its queues.
 type scene struct {
 	*rabbit.Channel
 	t *testing.T
@@ -186,7 +186,7 @@ func TestDeliveryLimits(t *testing.T) {
 				s.expect(dead, "0")
 				live := s.listen(queue, 3, nil)
 				s.send(exchange, queue, "1", "2", "3", "4")
-				if name == "bounce" { // RabbitMQ rejects before it looks for a consumer
+				if name == "bounce" { // as in RabbitMQ, this queue rejects publishes even if a consumer is waiting
 					s.expect(dead, "1", "2", "3")
 				} else {
 					s.expect(live, "1", "2", "3")

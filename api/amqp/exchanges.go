@@ -208,7 +208,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		b, err := ch.binding(ctx, from, to, toExchange, key, arguments)
 		if isFault(err, notFound, preconditionFailed) {
-			return nil // there cannot be such a binding
+			return nil // such a binding cannot exist, so there is nothing to unbind
 		}
 		if err != nil && !isFault(err, resourceLocked) {
 			return err
@@ -234,7 +234,8 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 	return ch.reply(noWait, resp)
 }
 
-// links finds the link of a binding, and those that earlier releases stored for it, perhaps without its key.
+// links finds the Leat links that represent an AMQP binding, including those that earlier releases stored, perhaps
+// without the routing key.
 func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
 	filter, earlier := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}, b.shown
 	if b.source.Type == commands.Headers && !attributesOf(b.source.AMQP).Keyed {
@@ -262,7 +263,7 @@ func isSame(l queries.Match, m commands.Match) bool {
 		return false
 	}
 	var a, b any
-	_ = json.Unmarshal(l.Headers, &a) // both are JSON, or empty
+	_ = json.Unmarshal(l.Headers, &a) // the error can be ignored: the headers are valid JSON or empty
 	_ = json.Unmarshal(m.Headers, &b)
 	return deepEqual(a, b)
 }

@@ -10,7 +10,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// testdata/rabbitmq/header_values.txt has RabbitMQ's rules. They hold whether the broker or the database routes.
+// A headers exchange matches values by RabbitMQ's rules (testdata/rabbitmq/header_values.txt), whether routing runs in
+// the broker or in the database.
 func TestHeadersExchangeComparesWholeValues(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -58,7 +58,8 @@ func TestImportedQueueEqualsDeclared(t *testing.T) {
 	require.ErrorContains(t, err, "inequivalent arg 'x-queue-type'")
 }
 
-// The link to an alternate exchange follows from the file, whether an argument or a policy names that exchange.
+// The link to an alternate exchange counts as managed by the imported configuration, whether an argument or a policy
+// names that exchange.
 func TestAlternateLinksAreManaged(t *testing.T) {
 	t.Parallel()
 	u := tenant{broker: start(t), t: t}

@@ -32,7 +32,7 @@ func (s *Server) address() string {
 func (s *Server) connected() (list []management.Connection) {
 	for _, c := range s.list() {
 		if c.held.Load() == 0 {
-			continue // its client has not logged in yet
+			continue // skip a connection whose client has not logged in yet
 		}
 		c.mu.Lock()
 		channels, state := slices.Collect(maps.Values(c.channels)), "running"

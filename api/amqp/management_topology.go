@@ -67,7 +67,7 @@ func (d direct) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created bool,
 // Delete implements management.Topology.
 func (d direct) Delete(at rabbitmq.Address, ifUnused, ifEmpty bool) error {
 	at.Name = rabbitmq.StripName(at.Name)
-	if _, err := d.find(at); err != nil { // over AMQP, deleting what is missing succeeds
+	if _, err := d.find(at); err != nil { // check existence first, because AMQP's delete succeeds for a missing queue or exchange
 		return requestError(err)
 	}
 	if at.Exchange {

@@ -29,7 +29,7 @@ const (
 	flagsHeader     = "amqp-flags"         // presence flags, if a property is empty or one with a default is absent
 )
 
-// textHeaders are the headers of the properties that textProperties returns.
+// textHeaders names the Leat headers that store AMQP's string properties, in the order of textProperties.
 var textHeaders = [...]string{
 	"amqp-content-encoding", "amqp-correlation-id", "amqp-reply-to", "amqp-expiration", "amqp-message-id", "amqp-type",
 	"amqp-user-id", "amqp-app-id", "amqp-cluster-id",
@@ -94,7 +94,8 @@ func contentTypeOf(p *codec.Properties) (contentType string, lossy bool) {
 	return cmp.Or(p.ContentType, noContentType), false
 }
 
-// addHeaders leaves out repeated and reserved names, which only rawHeader can hold.
+// addHeaders adds AMQP headers to the JSON object. It skips repeated and reserved names, which survive only in the
+// amqp-properties header.
 func (o *object) addHeaders(headers codec.Table, keys []string) {
 	sorted := append(make(codec.Table, 0, 16), headers...)
 	slices.SortStableFunc(sorted, func(a, b codec.Field) int { return strings.Compare(a.Name, b.Name) })

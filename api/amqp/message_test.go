@@ -59,7 +59,7 @@ func BenchmarkProperties(b *testing.B) {
 	}
 }
 
-// Whatever was changed outside AMQP reaches the consumer, and the rest keeps its exact type.
+// Headers changed through another protocol reach the AMQP consumer, and unchanged headers keep their exact AMQP types.
 func TestChangedHeaders(t *testing.T) {
 	t.Parallel()
 	kept := codec.Table{

@@ -13,7 +13,7 @@ import (
 
 const (
 	nowhere     = ".."   // stands for a missing queue; no channel can have this name
-	mostTargets = 10_000 // capacity of a connection's target cache
+	mostTargets = 10_000 // maximum number of publish targets (exchanges and queues) that a connection caches
 )
 
 func (c *connection) queueAt(name string) rabbitmq.Address {
@@ -40,7 +40,7 @@ func (c *connection) resolve(ctx context.Context, at rabbitmq.Address) (found co
 	return found, err
 }
 
-// channelOf returns the channel of a target.
+// channelOf returns Leat's channel name for the exchange or queue that a message is published to.
 func (c *connection) channelOf(ctx context.Context, t target) (name string, err error) {
 	if t.exchange != "" {
 		t.queue = ""
@@ -74,7 +74,7 @@ func (c *connection) channelOf(ctx context.Context, t target) (name string, err 
 
 func (c *connection) forgetExchange(name string) { c.forgetTarget(target{exchange: name}) }
 
-// forgetTarget drops the cached channel of a target, and reports whether there was one.
+// forgetTarget drops the cached channel name of an exchange or queue, and reports whether there was one.
 func (c *connection) forgetTarget(t target) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +94,7 @@ func (c *connection) exchangeOf(channel, queue string) string {
 		return ""
 	}
 	name := rabbitmq.AddressOf(c.vhost, channel, true).Name
-	if len(name) > math.MaxUint8 { // the qualified name of a channel in another virtual host
+	if len(name) > math.MaxUint8 { // with another virtual host's prefix, the name can exceed AMQP's limit of 255 bytes
 		return strings.ToValidUTF8(name[:math.MaxUint8], "")
 	}
 	return name

@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// wave has messages whose targets can be written concurrently.
+// wave is a part of a publish batch, grouped by target exchange or queue. Its groups can be stored concurrently.
 type wave map[target][]*publishing
 
 // targets returns where a message goes. At the default exchange, CC and BCC name more queues.
@@ -25,8 +25,9 @@ func (p *publishing) targets(list []target) []target {
 	return list
 }
 
-// wavesOf divides a batch so that each queue gets the messages of a channel in order. A channel starts a new wave when
-// it changes the exchange, except for the targets in apart, which share no queue with another one.
+// wavesOf splits a batch into waves (parts stored one after another), so that each queue gets an AMQP channel's
+// messages in order. A channel starts a new wave when it switches exchanges, except for the targets in apart, which
+// share no queue with any other target.
 func wavesOf(batch []*publishing, apart map[target]bool) []wave {
 	type place struct {
 		wave     int
@@ -60,7 +61,8 @@ func wavesOf(batch []*publishing, apart map[target]bool) []wave {
 	return waves
 }
 
-// fewWaves is the number of waves that are cheaper to write than to merge by querying the bindings.
+// fewWaves is the number of waves (sequential writes of a batch) up to which writing them is cheaper than querying the
+// bindings to merge them.
 const fewWaves = 2
 
 // plan splits a batch into waves, which are stored one after another. If the bindings cannot be read, it assumes that

@@ -15,7 +15,8 @@ func (c *connection) user() access.Identity {
 	return c.identity
 }
 
-// permit requires either a right on a channel, or the permission that RabbitMQ requires.
+// permit authorizes an operation if the user has either Leat's right on the channel, or the virtual host permission
+// that RabbitMQ would require.
 func (c *connection) permit(need access.Right, channel string, op rabbitmq.Operation, at rabbitmq.Address) error {
 	guard, user := c.server.Access, c.user()
 	if guard.Permits(user, op, at) {
@@ -38,13 +39,14 @@ func (c *connection) allowConsume(channel string) error {
 }
 
 func (c *connection) allowPublish(t target, channel string) error {
-	if channel == nowhere { // channelOf has already checked access
+	if channel == nowhere { // the queue does not exist, and its lookup has already checked access
 		return nil
 	}
 	return c.permit(access.Publish, channel, rabbitmq.Write, c.exchangeAt(t.exchange))
 }
 
-// allowChange checks a change of the topology that RabbitMQ counts as op on this channel.
+// allowChange authorizes a change to a queue or exchange. It needs Leat's configure right, or RabbitMQ's permission for
+// op.
 func (c *connection) allowChange(op rabbitmq.Operation, found commands.Declared) error {
 	return c.permit(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
 }

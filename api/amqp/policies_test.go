@@ -54,7 +54,8 @@ func TestHeadersBindingsDifferByKey(t *testing.T) {
 	require.NoError(t, ch.QueueUnbind("q", "a", "amq.headers", match))
 	require.Equal(t, 1, routed())
 
-	// Simulate release 1.1.0, in which the remaining link also stood for the binding with the key "a".
+	// Simulate a headers exchange created by release 1.1.0, which stored bindings that differ only in their routing key
+	// as a single link.
 	_, err := pool.Exec(t.Context(), `update leat.channels set amqp = amqp - 'keyed' where kind = 'exchange'`)
 	require.NoError(t, err)
 	require.NoError(t, ch.QueueBind("q", "a", "amq.headers", false, match))

@@ -29,7 +29,7 @@ func (u tenant) script(lines string) {
 	}
 }
 
-// The status codes are those of RabbitMQ 4.2.
+// Topology changes through the management API return the same status codes as in RabbitMQ 4.2.
 func TestManagementChangesTopology(t *testing.T) {
 	t.Parallel()
 	admin := administer(t, start(t))
@@ -140,7 +140,7 @@ func TestManagementRefusesChangesFromOtherSites(t *testing.T) {
 	}
 }
 
-// Tools keep the key in the Location of a new binding, and later look for it and delete it.
+// A binding can be looked up and deleted by the key in the Location header returned at its creation, as tools do.
 func TestBindingsAreFoundByTheirKeys(t *testing.T) {
 	t.Parallel()
 	u := tenant{broker: start(t), t: t}
@@ -217,7 +217,7 @@ func TestManagementOfUsersAndVHosts(t *testing.T) {
 	admin.script("204 DELETE users/app\n404 GET users/app")
 }
 
-// The requests and the fields are those of the BrokerVerifier of NServiceBus.
+// The management API serves the requests and fields that NServiceBus's BrokerVerifier uses.
 func TestNServiceBusVerifiesTheBroker(t *testing.T) {
 	t.Parallel()
 	u := tenant{broker: start(t), t: t}

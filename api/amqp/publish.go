@@ -152,7 +152,7 @@ func (ch *channel) describe(p *publishing, list []byte) error {
 // target is where messages go: an exchange, or a queue if they go to the default exchange.
 type target struct{ exchange, queue string }
 
-// store stores messages of one target. It marks each of them with the outcome.
+// store stores messages published to one exchange or queue, and marks each with its outcome.
 func (c *connection) store(t target, group []*publishing) {
 	for len(group) > 0 {
 		n, size := 0, 0
@@ -274,7 +274,7 @@ func (c *connection) missing(ctx context.Context, t target, left []*publishing) 
 func (c *connection) respond(batch []*publishing) {
 	last := map[*channel]*publishing{} // last message to confirm on each channel
 	count := map[*channel]int{}
-	failed := map[*channel]bool{} // a cumulative ack would cover the rejected message too
+	failed := map[*channel]bool{} // channels with a rejected message, which a cumulative ack would wrongly confirm
 	confirm := func(b []byte, ch *channel) []byte {
 		if count[ch] == 0 {
 			return b

@@ -31,7 +31,8 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 	c := ch.connection
 	found, err = c.resolve(ctx, c.queueAt(name))
 	if err == nil && found.Orphan {
-		// The owner's broker may come back before the deletion, in which case the queue stays locked.
+		// Delete an exclusive queue whose owner's broker is gone. If that broker comes back first, the deletion fails
+		// and the queue stays locked.
 		if err := c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Idle: true}); err == nil {
 			return ch.findQueue(ctx, name)
 		} else if !isCode(err, eventstore.ChannelInUse) {

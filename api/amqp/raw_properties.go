@@ -16,7 +16,7 @@ func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
 	if !ok {
 		return shownProperties(m.contentType, uint8(m.priority), table)
 	}
-	for _, name := range []string{flagsHeader, modeHeader} { // release 1.0.0 did not store these
+	for _, name := range []string{flagsHeader, modeHeader} { // restore these two headers for messages from release 1.0.0, which did not store them
 		if value := original.Get(name); value != nil && table.Get(name) == nil {
 			table = append(slices.Clip(table), codec.Field{Name: name, Value: value})
 		}

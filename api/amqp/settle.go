@@ -52,8 +52,8 @@ type settled struct {
 type source struct {
 	connection *connection
 	queue      string // Leat's channel name for the queue
-	handle     handle // nil for basic.get
-	causes     bool   // the consumer has causesArgument
+	handle     handle // the underlying queue consumer or stream subscription; nil for basic.get
+	causes     bool   // the consumer opted in to cause tracking with the leat-causes argument
 
 	// The channel's mu guards these fields.
 	unsettled   int  // unacked messages
@@ -62,7 +62,7 @@ type source struct {
 
 	mu      sync.Mutex
 	pending []settling
-	working chan struct{} // closed when pending is drained; nil while idle
+	working chan struct{} // closed when all pending settlements are stored; nil while idle
 	linger  int           // how many acks may be held back for batching
 	hurry   chan struct{} // closed to flush held-back acks; nil if there are none
 }
@@ -136,7 +136,7 @@ func (s *source) work() {
 	s.working = nil
 }
 
-// finish waits until nothing is pending.
+// finish waits until all pending settlements have been stored.
 func (s *source) finish() {
 	s.mu.Lock()
 	working := s.working
@@ -163,7 +163,7 @@ func (ch *channel) take(tag uint64) delivered {
 
 // upTo returns the unacked tags up to last, in order. The caller holds mu, and must remove all of them.
 func (ch *channel) upTo(last uint64) (tags []uint64) {
-	if first := ch.first; last-first > 4*uint64(len(ch.unacked)) && last > first { // the range is sparse
+	if first := ch.first; last-first > 4*uint64(len(ch.unacked)) && last > first { // few tags in the range are unacked, so scanning the map is cheaper
 		for tag := range ch.unacked {
 			if tag <= last {
 				tags = append(tags, tag)
@@ -242,16 +242,16 @@ func (s *source) settle(all []settling) {
 	for _, one := range all {
 		by[one.how] = append(by[one.how], one)
 	}
-	for _, how := range []how{requeued, acked, rejected} { // a dead letter may reenter the queue, after requeued messages
+	for _, how := range []how{requeued, acked, rejected} { // rejects last: a dead letter routed back to the queue must follow requeued messages
 		list := by[how]
 		retry := s.connection.retrySettle
-		if how == acked { // a batch of acks has its own deadline
+		if how == acked { // acks need no per-attempt timeout here, because their batch has its own deadline
 			retry = s.connection.retryWhileUnavailable
 		}
 		for len(list) > 0 {
 			n := min(len(list), mostReceipts)
 			err := retry(func(ctx context.Context) error { return s.apply(ctx, how, list[:n]) })
-			if err != nil && !isCode(err, eventstore.ChannelNotFound) { // a deleted queue has no messages
+			if err != nil && !isCode(err, eventstore.ChannelNotFound) { // if the queue was deleted, there is nothing left to settle
 				s.connection.server.Logger.Warn("settle deliveries of an AMQP client: they are delivered again when their lease ends",
 					"queue", s.queue, "messages", n, "error", err)
 			}

@@ -108,7 +108,7 @@ func startOf(value any) (eventstore.Start, error) {
 // streamHandle is a subscription to a stream.
 type streamHandle struct {
 	connection *connection
-	request    eventstore.SubscribeRequest // Start advances with each delivery
+	request    eventstore.SubscribeRequest // kept for resubscribing; its Start advances with each delivery
 
 	mu      sync.Mutex
 	current api.Subscription
@@ -156,8 +156,8 @@ func (h *streamHandle) reached(at eventstore.StreamPosition) {
 	h.request.Start = eventstore.Start{Kind: eventstore.StartOffset, Epoch: at.Epoch, Offset: at.Offset}
 }
 
-// next subscribes again if a restore has ended the epoch and kept all delivered messages. AMQP has no epochs, so
-// the client could not do that safely.
+// next returns the next batch. It resubscribes if a restore has started a new epoch (generation of the stream's
+// offsets) but kept all delivered messages. AMQP has no epochs, so the client could not do that safely itself.
 func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error) {
 	batch, err := h.current.Next(ctx, idle)
 	if temporary(err) {
@@ -171,7 +171,7 @@ func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error)
 func (h *streamHandle) free(d delivered) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	_ = h.current.Ack(eventstore.Lease{}, d.offset) // a closed subscription needs no credit
+	_ = h.current.Ack(eventstore.Lease{}, d.offset) // the ack only grants flow-control credit, which a closed subscription does not need
 }
 
 func (h *streamHandle) close() {

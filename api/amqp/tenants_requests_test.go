@@ -28,7 +28,7 @@ type response struct {
 	body   string
 }
 
-// absentName turns the names of payroll's channels into names that do not exist.
+// absentName turns the channel names of the tenant "payroll" into names that do not exist.
 var absentName = strings.NewReplacer("salaries", "SALARIES", "raises", "RAISES", "taxes", "TAXES", "ledger", "LEDGER")
 
 // absent returns the same request for a nonexistent resource, if its path names another tenant's.
@@ -42,7 +42,7 @@ func (r request) absent() request {
 func (u tenant) send(r request) response {
 	u.t.Helper()
 	call := must(http.NewRequestWithContext(u.t.Context(), r.method, u.URL()+r.path, strings.NewReader(r.body)))
-	call.URL.User = nil // the client's URL has the password of the administrator
+	call.URL.User = nil // remove the administrator's password, which the client's URL contains
 	call.Header.Set("Content-Type", "application/json")
 	if u.token != "" {
 		call.Header.Set("Authorization", "Bearer "+u.token)
@@ -122,7 +122,7 @@ func (doc document) bodies(s schema, name, own, foreign string) []any {
 	least, variants := map[string]any{}, map[string][]any{}
 	for name, property := range s.Properties {
 		variants[name] = doc.bodies(property, name, own, foreign)
-		if slices.Contains(s.Required, name) || name == "payload" || name == "all" { // one of several alternatives is required
+		if slices.Contains(s.Required, name) || name == "payload" || name == "all" { // payload and all are optional in the schema, but they or an alternative must be set
 			least[name] = variants[name][0]
 		}
 	}
@@ -172,7 +172,7 @@ func (doc document) requests(home string, ids []string, allBodies bool) (all []r
 			}
 		}
 	}
-	for _, method := range []string{"GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"} { // OpenAPI cannot describe Durable Streams
+	for _, method := range []string{"GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"} { // add the Durable Streams protocol's routes, which OpenAPI cannot describe
 		for _, path := range pathsOf("/ds/{name}", map[string][]string{"": streams}) {
 			all = append(all, request{method: method, route: "/ds/{name}", path: path})
 		}
@@ -187,7 +187,7 @@ func (doc document) requests(home string, ids []string, allBodies bool) (all []r
 		}
 	}
 	order := map[string]int{"GET": -1, "DELETE": 1}
-	slices.SortStableFunc(all, func(a, b request) int { // a channel is deleted after its parts
+	slices.SortStableFunc(all, func(a, b request) int { // delete a channel only after its subresources
 		return cmp.Or(cmp.Compare(order[a.method], order[b.method]), order[a.method]*cmp.Compare(len(b.route), len(a.route)))
 	})
 	return all

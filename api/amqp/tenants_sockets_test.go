@@ -55,7 +55,7 @@ func (u tenant) firstFrame(path string, byTicket bool) (frame socketFrame) {
 	ctx, cancel := context.WithTimeout(u.t.Context(), timeout)
 	defer cancel()
 	address, header := must(url.Parse(u.URL()+path)), http.Header{}
-	address.User = nil // the client's URL has the password of the administrator
+	address.User = nil // remove the administrator's password, which the client's URL contains
 	if u.token != "" && byTicket {
 		var made api.Ticket
 		require.NoError(u.t, json.Unmarshal([]byte(u.send(request{method: "POST", path: "/v1/tickets"}).body), &made))

@@ -130,7 +130,7 @@ func TestTenantsStayApart(t *testing.T) {
 	}
 }
 
-// methods returns a new value of each method on a channel.
+// methods returns a new instance of each channel-level AMQP method.
 func methods() (all []codec.Method) {
 	for class := uint16(20); class <= 90; class++ {
 		for method := range uint16(256) {

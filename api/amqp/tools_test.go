@@ -113,7 +113,7 @@ func TestRabbitHoleMovesDefinitions(t *testing.T) {
 	require.Len(t, must(fresh.hole().ListQueues()), 3)
 }
 
-// The requests and the fields are those of KEDA's RabbitMQ scaler.
+// The management API serves the requests and fields that KEDA's RabbitMQ scaler uses.
 func TestKEDAReadsItsMetrics(t *testing.T) {
 	t.Parallel()
 	admin, clerk := shop(t)
@@ -132,7 +132,7 @@ func TestKEDAReadsItsMetrics(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(u.expect(http.StatusOK, "GET /api/queues/"+path, "")), into))
 	}
 	var one queue
-	require.EventuallyWithT(t, func(t *assert.CollectT) { // rates come from the statistics
+	require.EventuallyWithT(t, func(t *assert.CollectT) { // poll, because rates come from statistics that are updated asynchronously
 		read(clerk, "shop/orders", &one)
 		assert.Positive(t, min(one.Rates.Publish.Rate, one.Rates.Deliver.Rate))
 	}, 3*timeout, 100*time.Millisecond)

@@ -13,7 +13,8 @@ import (
 	"leat/eventstore"
 )
 
-// beginTransaction takes mu, because connection.hold reads the settlements concurrently.
+// beginTransaction starts an AMQP transaction. It takes mu, because the periodic lease extension reads the
+// transaction's settlements concurrently.
 func (ch *channel) beginTransaction() {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
@@ -64,7 +65,7 @@ func (ch *channel) settleCommitted(list []settled) {
 	ch.signal()
 	ch.mu.Unlock()
 	ch.finish()
-	for len(dead) > 0 { // in the client's order, because several queues may share a dead-letter queue
+	for len(dead) > 0 { // dead-letter in the client's order, because several queues may share a dead-letter queue
 		n := 1
 		for n < len(dead) && dead[n].from == dead[0].from {
 			n++
@@ -74,7 +75,8 @@ func (ch *channel) settleCommitted(list []settled) {
 	}
 }
 
-// endUncommitted stops counting the settlements of a transaction that has ended. The caller holds mu.
+// endUncommitted stops counting the messages settled in a finished transaction against the prefetch limit. The caller
+// holds mu.
 func (ch *channel) endUncommitted(list []settled) {
 	for _, s := range list {
 		s.from.uncommitted--
@@ -105,7 +107,7 @@ type unit struct {
 	autoCause bool
 }
 
-// txPart has messages of one target that fit into a request.
+// txPart holds a transaction's messages for one exchange or queue, as many as fit into one publish request.
 type txPart struct {
 	target
 	of    []*publishing
@@ -132,7 +134,8 @@ func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
 	return parts
 }
 
-// acksInQueue is false for the ack of a stream's message, which only grants credit.
+// acksInQueue reports whether this is the ack of a queue's message. The ack of a stream's message only grants
+// flow-control credit.
 func (s settling) acksInQueue() bool { return s.how == acked && s.receipt != eventstore.Receipt{} }
 
 func (c *connection) acksOf(list []settled) (acks []commands.SettleRequest) {
@@ -150,7 +153,8 @@ func (c *connection) acksOf(list []settled) (acks []commands.SettleRequest) {
 	return acks
 }
 
-// transact stores a unit. It drops the parts whose queue is gone, which is no error in AMQP.
+// transact stores a transaction's publishes and acks atomically. It drops those whose queue is gone, which is not an
+// error in AMQP.
 func (c *connection) transact(ctx context.Context, u *unit) error {
 	for len(u.parts)+len(u.acks) > 0 {
 		requests, err := c.requestsOf(ctx, u.parts)

@@ -88,7 +88,7 @@ func toJSON(value any) (as any, same bool) {
 	case string:
 		return storable(v), storable(v) == v
 	case float64:
-		if size := math.Abs(v); size != 0 && !(size > 1e-15 && size < 1e15) { // includes infinity and NaN
+		if size := math.Abs(v); size != 0 && !(size > 1e-15 && size < 1e15) { // very small or large floats, infinity and NaN become strings
 			return strconv.FormatFloat(v, 'g', -1, 64), false
 		}
 		text := strconv.FormatFloat(v, 'f', -1, 64)
@@ -147,7 +147,7 @@ func comparedAs(value any) (as any, differs bool) {
 // matches a binding of the same type.
 const mostCompared = 4 << 10
 
-// fromJSON reads a value for a table.
+// fromJSON decodes the next JSON value as a value for an AMQP field table.
 func fromJSON(d *jsontext.Decoder) (any, error) {
 	token, err := d.ReadToken()
 	if err != nil {

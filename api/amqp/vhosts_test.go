@@ -241,7 +241,7 @@ func TestVHostPolicies(t *testing.T) {
 	require.Equal(t, before, after)
 }
 
-// The other broker has not seen the policy yet when its client declares the queue.
+// A policy set at one broker applies to a queue declared at another, even if that broker has not seen the policy yet.
 func TestVHostChangesReachOtherBrokers(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)

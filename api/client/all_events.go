@@ -159,8 +159,8 @@ func (l *lineCopy) all(from io.Reader) error {
 	}
 }
 
-// write copies complete lines. It omits heartbeats, and returns the problem in the last
-// line as an error.
+// write copies complete lines, except heartbeats. If the last line is an error report from the server, it returns that
+// error.
 func (l *lineCopy) write(text []byte) error {
 	if text[0] == '\n' || bytes.Contains(text, []byte("\n\n")) {
 		text = withoutEmptyLines(text)
@@ -191,7 +191,8 @@ func withoutEmptyLines(text []byte) (kept []byte) {
 	return kept
 }
 
-// endOfResponse returns the problem in a last line, or nil if the line is an event.
+// endOfResponse returns the error that the server reported in the last line of a response, or nil if the line is an
+// event.
 func endOfResponse(line []byte) error {
 	if !bytes.HasPrefix(line, []byte(`{"error":`)) {
 		return nil

@@ -147,7 +147,8 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 			}
 		}
 		result, err := c.Append(ctx, stream, key, history.Version, messages...)
-		// A conflict at an unchanged version would repeat forever: only some of the messages were duplicates.
+		// Retry only if the key's version has changed. Otherwise the conflict means that some, but not all, of the
+		// messages were duplicates, and it would repeat forever.
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Current == nil || p.Current.Version == history.Version {
 			return result, err
 		}

@@ -12,8 +12,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// identity is a broker and the credentials for it. A message id means something else to another broker, and another
-// user may not be allowed to name it.
+// identity is a broker and the credentials for it. A handled message becomes an automatic cause only for the same
+// identity: its id means something else to another broker, and another user may not be allowed to name it.
 type identity struct {
 	url, token, tokenFile string
 	tls                   *tls.Config
@@ -22,7 +22,7 @@ type identity struct {
 
 type causesKey struct{}
 
-// contextCauses are the causes that a context gives to messages.
+// contextCauses holds the message ids to record as the causes of messages published with a context.
 type contextCauses struct {
 	ids      []domain.MessageID
 	received *identity // the client that received the handled message; nil for explicit ids

@@ -10,7 +10,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-// FlowFilter selects a page of a flow.
+// FlowFilter selects a page of a flow: the messages connected to a message by causes and copies.
 type FlowFilter struct {
 	Scope  string // ancestors, descendants, or direct for both; "" is all: the ancestors, and everything that descends from them
 	Cursor string // NextCursor of the previous page
@@ -27,7 +27,7 @@ func (c *Client) Flow(ctx context.Context, id domain.MessageID, f FlowFilter) (a
 	return call[api.Flow](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String(), "flow"}, query: v})
 }
 
-// ObservedFlowsFilter selects flows between channels.
+// ObservedFlowsFilter selects pairs of channels in which messages of one have caused messages of the other.
 type ObservedFlowsFilter struct {
 	Channel string    // only flows from or to this channel; "" selects all
 	Since   time.Time // counts from the beginning of this day in UTC; zero is 7 days ago

@@ -34,8 +34,8 @@ type Options struct {
 	// Token authenticates all requests and connections. A URL with a name and a password does the
 	// same. Default: none, for a broker without users.
 	Token string
-	// TokenFile has the token instead. The client reads it again for each request and connection, so
-	// that another program can replace a token before it expires.
+	// TokenFile is the path of a file that contains the token, as an alternative to Token. The client reads it again
+	// for each request and connection, so that another program can replace a token before it expires.
 	TokenFile string
 	// TLS configures the default HTTP client for https: the trusted CAs and the client certificate. Default: the
 	// system's CAs.
@@ -151,7 +151,7 @@ type request struct {
 	contentType string // content type of raw
 	headers     http.Header
 	accept      string
-	also        int // a status that counts as success, too
+	also        int // an additional HTTP status that counts as success
 }
 
 // call sends the request and decodes the response into a T.
@@ -173,7 +173,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 
 func (r request) name() string { return r.method + " /" + strings.Join(r.path, "/") }
 
-// send sends the request. It returns a problem as an error.
+// send sends the request. It returns an error response as an error.
 func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	body, contentType, err := r.content()
 	if err != nil {

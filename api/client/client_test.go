@@ -178,7 +178,7 @@ func TestExactBytes(t *testing.T) {
 	require.Equal(t, payload, string(deliveries[0].Payload))
 }
 
-// A proxy may respond in its own format.
+// The client handles an error response that is not in Leat's format, such as a proxy's.
 func TestNoProblem(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

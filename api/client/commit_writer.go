@@ -23,7 +23,7 @@ const (
 	longTime = time.Hour
 )
 
-// offsets has an offset for each lease. Without a group, there is only the zero lease.
+// offsets maps each partition lease of a consumer group to an offset. Without a group, the only key is the zero lease.
 type offsets = map[domain.Lease]domain.Offset
 
 // commitWriter writes the acks and commits of a subscription to one connection. New commits gather
@@ -60,7 +60,7 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 		p.frames = append(p.frames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
 	if !s.group {
-		// Offsets before this position need no commit on this connection.
+		// Treat everything before the offset at which this connection starts as already acked and committed.
 		p.committed[domain.Lease{}], p.acked[domain.Lease{}] = frame.Next, frame.Next
 	}
 	return p
@@ -157,7 +157,7 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 	return longTime
 }
 
-// beyond yields each lease whose handled offset on this connection is greater than its offset in others.
+// beyond yields each partition lease for which this connection has handled messages past the offset given in others.
 func (p *commitWriter) beyond(others offsets) iter.Seq2[domain.Lease, domain.Offset] {
 	return func(yield func(domain.Lease, domain.Offset) bool) {
 		for by, next := range p.s.done {
@@ -171,7 +171,7 @@ func (p *commitWriter) beyond(others offsets) iter.Seq2[domain.Lease, domain.Off
 	}
 }
 
-// due returns how long a commit has to wait.
+// due returns the time until the next offset commit should be sent.
 func (p *commitWriter) due(last bool) time.Duration {
 	config := &p.s.config
 	refused := time.Until(p.notBefore)
@@ -184,7 +184,7 @@ func (p *commitWriter) due(last bool) time.Duration {
 		return longTime
 	case p.busy:
 		untilTick := commitTick - p.at.Sub(p.at.Truncate(commitTick))
-		return max(refused, time.Until(p.at.Add(untilTick))) // Add keeps the monotonic clock
+		return max(refused, time.Until(p.at.Add(untilTick))) // unlike Truncate, Add keeps the monotonic clock reading
 	default:
 		return refused
 	}
@@ -207,7 +207,7 @@ func (p *commitWriter) quiet() bool {
 func (p *commitWriter) saw(next domain.Offset) {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
-	if p.s.done[domain.Lease{}] > p.seen { // earlier handlers have processed these messages, so they can be committed now
+	if p.s.done[domain.Lease{}] > p.seen { // these messages were handled before a reconnect, so they can be committed now
 		signal(p.s.changed)
 	}
 	p.seen = next
@@ -234,7 +234,7 @@ func (p *commitWriter) done(by domain.Lease, offset domain.Offset, err error) {
 // refused handles a refused commit. It returns an error if the commit would fail each time.
 func (p *commitWriter) refused(by domain.Lease, offset domain.Offset, problem *api.Problem) error {
 	switch code := problem.Code; {
-	case code == domain.CommitBehind, // the point is at a later offset already
+	case code == domain.CommitBehind, // the replication point is already at a later offset
 		code == domain.PointTaken && by != domain.Lease{}: // another member has the partition
 		p.done(by, offset, nil)
 		return nil

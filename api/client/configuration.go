@@ -21,7 +21,7 @@ func (c *Client) Configuration(ctx context.Context) (api.Configuration, error) {
 	return call[api.Configuration](ctx, c, request{method: http.MethodGet, path: []string{"v1", "config"}})
 }
 
-// RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
+// RevisionsFilter selects entries of the configuration history. A zero field does not restrict the selection.
 type RevisionsFilter struct {
 	Channel string // channels of this name, with their links, relays, mirrors and schedules
 	Kind    string // channel, link, relay, mirror, schedule, user, token or config

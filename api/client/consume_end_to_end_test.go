@@ -22,14 +22,14 @@ type work struct {
 	mu      sync.Mutex
 	done    map[int]int       // the attempt that was successful
 	refused map[int]time.Time // the earliest time for the next attempt
-	early   []int             // messages that came before this time
+	early   []int             // messages that were redelivered before their retry delay was over
 	ids     map[int]eventstore.MessageID
 }
 
 const (
 	workMessages = 300
 	workDelay    = 300 * time.Millisecond
-	workLease    = 6 * time.Second // the lease while workLong is handled
+	workLease    = 6 * time.Second // the queue's lease time while the slow message (workLong) is handled
 	workLong     = 0               // payload of the message whose handler outlasts its lease
 )
 
@@ -54,8 +54,7 @@ func (w *work) handle(ctx context.Context, d api.Delivery) error {
 	return nil
 }
 
-// long needs more time than the lease. It reports whether its context was still valid at
-// the end.
+// long simulates a handler that runs longer than the lease. It reports whether its context was still valid at the end.
 func (*work) long(ctx context.Context) bool {
 	select {
 	case <-time.After(workLease + time.Second):
@@ -102,7 +101,7 @@ func TestConsumeWhole(t *testing.T) {
 	require.Eventually(t, func() bool { return w.handled() == workMessages-dead-1 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 
-	// A short lease begins only now: on a busy machine, it could end while the consumer reconnects.
+	// Shorten the lease only after the reconnects: on a busy machine, a short lease could expire during one.
 	_, err = direct.AlterChannel(ctx, "q", api.ChannelPatch{Policy: api.PolicyPatch{Lease: new(api.Duration(workLease))}})
 	require.NoError(t, err)
 	stop = consume(t, direct, client.ConsumeConfig{Concurrency: 4}, w.handle)

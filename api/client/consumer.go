@@ -20,7 +20,7 @@ type consumer struct {
 	config ConsumeConfig
 	handle func(context.Context, []api.Delivery) error
 	lanes  *lanes[*held]
-	// recordsCauses is shared with the Client.
+	// recordsCauses says whether the broker records message causes. It is shared with the Client.
 	recordsCauses *atomic.Bool
 	// changed is signaled when there are new settlements.
 	changed chan struct{}
@@ -30,7 +30,7 @@ type consumer struct {
 	urgent atomic.Bool
 	// stage is read-locked by running handlers, and write-locked for a message that must be handled alone.
 	stage sync.RWMutex
-	// reporting keeps WorkingFrames in order. Lock it before mu.
+	// reporting serializes the frames that tell the server which messages are in handlers. Lock it before mu.
 	reporting sync.Mutex
 
 	mu       sync.Mutex
@@ -39,10 +39,11 @@ type consumer struct {
 	held     map[string]*held // unsettled messages, by receipt
 	outbox   []settlement     // settlements that the client has not sent yet
 	reports  reports
-	// failedKeys are the FIFO keys that failed in the latest delivery, more of which may come in later frames.
+	// failedKeys holds the FIFO routing keys that had a failure in the latest delivery. Later frames of that delivery
+	// may bring more messages with these keys.
 	failedKeys map[string]bool
 	delivery   string
-	returning  int // releases by returnWaiting that are not confirmed yet
+	returning  int // prefetched messages released for waiting too long, until the server confirms it
 }
 
 // held is a message that the consumer has taken and not settled.
@@ -52,7 +53,7 @@ type held struct {
 	lost     bool // the lease is lost, so another consumer may have the message
 	reported bool // the server knows that a handler has the message
 	waiting  bool // no handler has started on it yet
-	returned bool // released by returnWaiting, and counted in consumer.returning
+	returned bool // released because it waited too long for a handler; counted in consumer.returning
 	received time.Time
 	renewed  time.Time
 	// until is when the lease may expire, in Unix nanoseconds, because the monotonic clock stops while a machine is
@@ -69,8 +70,8 @@ func (h *held) unsure() bool { return time.Now().UnixNano() >= h.until.Load() }
 type settlement struct {
 	held  []*held
 	nack  *api.NackFrame // nil for an ack or a release
-	back  bool           // this is a release
-	delay time.Duration  // makes a release a snooze
+	back  bool           // release the messages instead of acking or nacking them
+	delay time.Duration  // for a release, how long redelivery is delayed (a snooze)
 }
 
 func (s settlement) ack() bool { return s.nack == nil && !s.back }
@@ -147,7 +148,7 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 	}
 	stage.Lock()
 	defer stage.Unlock()
-	if slices.ContainsFunc(batch, (*held).unsure) { // the wait for the stage has outlasted the lease
+	if slices.ContainsFunc(batch, (*held).unsure) { // a lease may have expired while this worker waited for the lock
 		k.conclude(batch, ErrRelease, false)
 		return nil
 	}
@@ -186,8 +187,8 @@ func (k *consumer) conclude(batch []*held, err error, ending bool) {
 	}
 }
 
-// open returns the messages of a batch that are still leased, and whether a WorkingFrame is due. cancel is called if
-// any of their leases is lost.
+// open returns the messages of a batch that are still leased, and whether the server must be told that their handler is
+// starting. cancel is called if any of their leases is lost.
 func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*held, deliveries []api.Delivery, due bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -212,7 +213,7 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	k.reports.finish(h)
 	s := settlement{held: []*held{h}}
 	switch {
-	case err == nil || errors.Is(err, ErrStop): // also for a lost lease, because only the server knows whether the ack is too late
+	case err == nil || errors.Is(err, ErrStop): // ack even if the lease seems lost: only the server knows whether it is too late
 		k.outbox = append(k.outbox, s)
 		signal(k.changed)
 		return false
@@ -308,7 +309,8 @@ func (k *consumer) end(announced bool, lease time.Duration) {
 	k.outbox = kept
 }
 
-// spare keeps a message until its lease ends, unless a new connection takes it over. The caller holds mu.
+// spare lets a handler keep its message after a disconnect. The message is marked as lost when its lease expires,
+// unless a new connection has taken it over. The caller holds mu.
 func (k *consumer) spare(h *held, lease time.Duration) {
 	session := h.session
 	time.AfterFunc(time.Until(h.renewed.Add(lease)), func() {
@@ -390,7 +392,7 @@ func (k *consumer) failed(failed []api.FailedReceipt, settling bool) {
 		if settling {
 			k.config.Logger.Warn("handled, but not settled: the message comes again", "queue", k.queue,
 				"message", h.delivery.MessageID, "receipt", f.Receipt, "code", f.Code)
-		} else if f.Code != domain.AlreadySettled || h.waiting { // a handler may have settled its own message
+		} else if f.Code != domain.AlreadySettled || h.waiting { // AlreadySettled is not a lost lease if the handler may have settled the message itself
 			lost = append(lost, f.Receipt)
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"leat/api"
 )
 
-// A worker that has taken a message may wait for any time, while another message is handled alone.
+// A handler does not start on a message whose lease expired while its worker waited, for example for a message that
+// must be handled alone.
 func TestNoHandlerBeginsAfterItsLease(t *testing.T) {
 	t.Parallel()
 	k := newConsumer("q", ConsumeConfig{}.withDefaults(), func(context.Context, []api.Delivery) error {

@@ -17,7 +17,7 @@ import (
 // DeadLettersFilter selects dead letters of a queue. The zero value selects the first page
 // of all dead letters.
 type DeadLettersFilter struct {
-	MessagesFilter         // State is not used
+	MessagesFilter         // its State field is ignored for dead letters
 	Detail         *string // reason that the last consumer gave, or "" for none; nil is all
 	ErrorClass     *string // matches the error class of the last failure
 	DiedAfter      time.Time
@@ -42,7 +42,7 @@ func (c *Client) DeadLetters(ctx context.Context, queue string, f DeadLettersFil
 
 // DeadLetterGroupsFilter selects dead letters to count. The zero value selects those of all queues.
 type DeadLetterGroupsFilter struct {
-	DeadLettersFilter // Cursor and NoPayload are not used
+	DeadLettersFilter // its Cursor and NoPayload fields are ignored
 	Queue             string
 	ByKey             bool // whether to divide the groups by routing key
 	ByClass           bool // whether to join the groups of an error class; ByKey overrides it

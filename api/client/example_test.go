@@ -24,7 +24,7 @@ func ExamplePublisher() {
 			Payload: fmt.Appendf(nil, `{"order":%d}`, order),
 			DedupID: fmt.Sprint("order ", order), // the queue stores the message once, even if it is sent again
 		})
-		check(err) // the message is stored
+		check(err) // without an error, the message is stored
 	}
 	var callers sync.WaitGroup
 	for order := range 100 {
@@ -62,9 +62,9 @@ func ExampleClient_Consume() {
 		case string(mail.Payload) == `"to Bob"` && mail.Attempt == 1:
 			return errors.New("the server is busy") // the message is redelivered, as the queue's retry policy says
 		case mail.Attempt == 2:
-			return client.ErrStop // an ack, and the end of the example
+			return client.ErrStop // acks the message and stops the consumer
 		default:
-			return nil // an ack
+			return nil // returning nil acks the message
 		}
 	})
 	check(err)

@@ -1,6 +1,6 @@
 package client
 
-// Waiting returns how many messages wait for a request.
+// Waiting returns the number of messages that the publisher has queued but not sent.
 func Waiting(p *Publisher) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

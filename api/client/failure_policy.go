@@ -19,23 +19,23 @@ var errNoFailurePolicy = errors.New("ReportFailures needs a point, commits, and 
 // The server refuses its commit too, so it can count as handled.
 var errAssignmentLost = errors.New("the message was withdrawn")
 
-// ReportFailure reports a failed attempt at a message of a subscription, whose earlier messages are processed. The
-// failure policy of the point decides the outcome. It is also parked if the point has passed the message
-// already, as after a report whose response was lost. The error is point_moved if the point was reset since the
-// delivery, and point_taken if another reader has the point or the partition.
+// ReportFailure reports a failed attempt to handle a subscription's message. All earlier messages must have been
+// processed. The replication point's failure policy decides the outcome. The outcome is also "parked" (set aside) if
+// the point has already passed the message, as after a report whose response was lost. The error is point_moved if the
+// point was reset since the delivery, and point_taken if another reader has the point or the partition.
 //
 // If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
 	id := 1 + int64(rand.Int32())
 	result, _, err := retryUntilKnown(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
-	if refusedWith(err, domain.UnknownField) { // an older broker would count each repetition
+	if refusedWith(err, domain.UnknownField) { // an older broker cannot deduplicate failure reports, so send one without retries
 		return c.sendFailure(ctx, stream, point, m, reason, 0)
 	}
 	return result, err
 }
 
 func (c *Client) sendFailure(ctx context.Context, stream, point string, m Message, reason string, id int64) (api.PointOutcome, error) {
-	if m.Offset > 0 { // commit earlier messages first: only the point's next message can fail
+	if m.Offset > 0 { // commit earlier messages first: only the first uncommitted one can be reported as failed
 		commit := m.PointCommit()
 		commit.Offset = new(m.Offset - 1)
 		if _, err := c.CommitPoint(ctx, stream, point, commit); err != nil && !refusedWith(err, domain.CommitBehind) {
@@ -55,8 +55,8 @@ type failurePolicy struct {
 	s      *subscription
 	handle batchHandler
 	ending <-chan struct{}
-	// revoked holds the assignments that the server has rejected. Their buffered messages must not overtake the failed
-	// one.
+	// revoked holds the partition or point assignments that this reader has lost, according to the server. Their
+	// buffered messages are dropped, so that they do not overtake the failed message.
 	revoked map[assignment]bool
 }
 
@@ -66,10 +66,10 @@ type assignment struct {
 	generation domain.Position
 }
 
-// batch handles a failed batch again message by message, to find the one that fails.
+// batch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
 func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 	withdrawn := p.s.withdrawal()
-	defer delete(p.revoked, assignment{}) // an older server does not distinguish successive assignments
+	defer delete(p.revoked, assignment{}) // an older server's assignments all look alike, so revoke them for this batch only
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
@@ -109,7 +109,7 @@ func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan stru
 			return failure
 		}
 		select {
-		case <-p.ending: // the shutdown may have caused the error
+		case <-p.ending: // do not report the failure, because the shutdown may have caused it
 			return failure
 		default:
 		}

@@ -75,7 +75,7 @@ func (k *consumer) returnWaiting(timeout time.Duration) {
 		return
 	}
 	for _, h := range waiting {
-		h.waiting, h.lost, h.returned = false, true, true // lost also stops a worker that is about to start on it
+		h.waiting, h.lost, h.returned = false, true, true // setting lost also stops a worker that is about to handle the message
 		k.blockKey(h)
 	}
 	k.returning += len(waiting)

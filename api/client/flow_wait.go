@@ -15,7 +15,8 @@ import (
 // flowPoll is the long-poll timeout of WaitForFlow, chosen to stay below the timeouts of proxies.
 const flowPoll = 20 * time.Second
 
-// FlowError says that a flow has failed, or was not finished in time. Only the latter is a context.DeadlineExceeded.
+// FlowError says that a flow (a message and all that it has caused) has failed, or did not finish in time. Only the
+// latter matches context.DeadlineExceeded.
 type FlowError struct {
 	Flow api.Flow // Flow.Unfinished lists the failed or pending messages, with their errors
 }

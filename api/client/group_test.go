@@ -104,7 +104,7 @@ func (g *group) leave(name string) {
 	<-m.stopped
 }
 
-// handle notes a message. No earlier message of its key may be missing.
+// handle records a message, and checks that all earlier messages of its key were handled.
 func (g *group) handle(m *groupMember, message client.Message) {
 	n, err := strconv.Atoi(string(message.Payload))
 	g.mu.Lock()

@@ -68,7 +68,8 @@ func (s *subscription) appendHandovers(frames []any) []any {
 	return frames
 }
 
-// withoutHandover adapts to a server of an earlier release. It reports whether this changes the request.
+// withoutHandover stops requesting graceful partition handover, which older servers do not support. It reports whether
+// it was being requested.
 func (s *subscription) withoutHandover() (changed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,15 +15,16 @@ import (
 type Snapshot struct {
 	Version int64
 	State   any
-	// Basis is that of the history from which the state was derived. Without it, the snapshot is ignored after any
-	// erasure in the key, restore or recreation of the stream that it may be older than.
+	// Basis is the opaque token returned with the history from which the state was derived. Without it, the snapshot is
+	// ignored if it might predate an erasure in the key, a restore, or a recreation of the stream.
 	Basis string `json:",omitempty"`
 }
 
 // KeyHistory is the messages of a key that follow a snapshot.
 type KeyHistory struct {
 	api.KeyPage
-	// Snapshot is nil if there is none, or it is no longer valid. Then the page is the whole history.
+	// Snapshot is nil if none was given or it is no longer valid. In that case the messages are the key's whole
+	// history.
 	Snapshot *Snapshot
 }
 
@@ -33,7 +34,8 @@ func (c *Client) Load(ctx context.Context, stream, key string) (api.KeyPage, err
 	return history.KeyPage, err
 }
 
-// LoadFrom is Load for the messages from a version on. The result has no Basis.
+// LoadFrom returns the retained messages of a key from a version on. The result has no Basis, the token that validates
+// a snapshot.
 func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64) (api.KeyPage, error) {
 	return c.loadPages(ctx, stream, key, version, nil, "")
 }
@@ -108,11 +110,12 @@ func (c *Client) loadAfter(ctx context.Context, stream, key string, snapshot *Sn
 	return KeyHistory{page, snapshot}, err
 }
 
-// loadFromOlderBroker judges a snapshot by the gaps after it, for a broker that does not validate snapshots.
+// loadFromOlderBroker loads a key from a broker that does not validate snapshots. The client validates the snapshot
+// itself, by checking for missing versions after it.
 func (c *Client) loadFromOlderBroker(ctx context.Context, stream, key string, snapshot *Snapshot) (KeyHistory, error) {
 	if snapshot != nil {
 		last := snapshot.Version
-		page, err := c.LoadFrom(ctx, stream, key, last) // include the snapshot's version, which a restore may have undone
+		page, err := c.LoadFrom(ctx, stream, key, last) // load the snapshot's own version too, to detect whether a restore has undone it
 		if err != nil {
 			return KeyHistory{}, err
 		}

@@ -14,7 +14,8 @@ func (c *Client) Log(ctx context.Context) (api.Log, error) {
 	return call[api.Log](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log"}})
 }
 
-// SealLog seals the complete part of the log, and returns the last seal.
+// SealLog adds the complete part of the log to its tamper-evident hash chain, and returns the last seal (entry of that
+// chain).
 func (c *Client) SealLog(ctx context.Context) (api.SealResult, error) {
 	return call[api.SealResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "seal"}})
 }
@@ -24,21 +25,22 @@ func (c *Client) NoteArchive(ctx context.Context, r api.ArchivedRange) (api.Arch
 	return call[api.ArchiveResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archived"}, body: r})
 }
 
-// TakeOverArchive lets a restored database write to the continuous archive of its original, which loses it.
+// TakeOverArchive lets a restored database write to the original database's continuous archive. The original can then
+// no longer write to it.
 func (c *Client) TakeOverArchive(ctx context.Context) error {
 	_, err := call[struct{}](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archive", "takeover"}})
 	return err
 }
 
-// LogTransactions returns the spans of the transactions in a range of the log.
+// LogTransactions returns the first and last positions of transactions in a range of the log. The log must not be split
+// between them.
 func (c *Client) LogTransactions(ctx context.Context, from, to domain.Position) (api.LogTransactions, error) {
 	query := url.Values{"from": {from.String()}, "to": {to.String()}}
 	return call[api.LogTransactions](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "transactions"}, query: query})
 }
 
-// VerifyLog compares a page of the log with its seals. It begins at the start of the log,
-// or at the NextCursor of the previous page. expect is a digest that the chain must
-// contain, or "".
+// VerifyLog checks a page of the log against its seals, the stored hash chain. It begins at the start of the log, or at
+// the NextCursor of the previous page. expect is a digest that the chain must contain, or "".
 func (c *Client) VerifyLog(ctx context.Context, cursor, expect string) (api.ChainPage, error) {
 	query := url.Values{}
 	if cursor != "" {

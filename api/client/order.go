@@ -7,8 +7,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// order checks the offsets on a connection. Without a pattern, every offset must arrive.
-// With a pattern or in a group, the offsets of each lease must ascend.
+// order checks the order of stream offsets on a connection. Without a routing key filter, every offset must arrive.
+// With a filter or in a consumer group, the offsets of each partition lease must ascend.
 type order struct {
 	sparse bool // some offsets may be missing
 	group  bool
@@ -31,8 +31,8 @@ func (o *order) check(m *api.StreamMessage) error {
 	return nil
 }
 
-// end checks the offset after a frame. Without a pattern, it must follow the last message
-// directly.
+// end checks the next offset that a frame announces. Without a routing key filter, it must directly follow the last
+// message.
 func (o *order) end(next domain.Offset) error {
 	if o.group {
 		return nil // the offset may go back when the member is assigned another partition
@@ -44,7 +44,7 @@ func (o *order) end(next domain.Offset) error {
 	return nil
 }
 
-// assign removes leases that the member has lost.
+// assign stops tracking the partition leases that this group member has lost.
 func (o *order) assign(leases []domain.Lease) {
 	for by := range o.next {
 		if !slices.Contains(leases, by) {

@@ -48,7 +48,8 @@ func TestPoints(t *testing.T) {
 	require.ErrorContains(t, err, "point_not_found")
 }
 
-// A connection that was cut may reach the broker after its successor, and take the point from it.
+// A subscription survives when its old, dropped connection reaches the broker after the new one and takes over the
+// replication point.
 func TestSubscribeAfterLateConnection(t *testing.T) {
 	t.Parallel()
 	c := setup(t)

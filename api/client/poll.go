@@ -15,16 +15,18 @@ func (c *Client) Poll(ctx context.Context, queue string, r api.PollRequest) ([]a
 	return result.Deliveries, err
 }
 
-// AckAndPoll acks the receipts in r.Ack and takes the next messages, in one request. A broker before 1.3.0 gets two.
+// AckAndPoll acks the receipts in r.Ack and takes the next messages, in one request. With a broker before 1.3.0, it
+// needs two requests.
 //
-// If the poll fails after the acks, the result has Acked in spite of the error. After any other error, send the receipts again.
+// If the poll fails after the acks, the result has Acked in spite of the error. After any other error, send the
+// receipts again.
 func (c *Client) AckAndPoll(ctx context.Context, queue string, r api.PollRequest) (api.PollResult, error) {
 	if len(r.Ack) > 0 && time.Now().Unix() < c.acksApartUntil.Load() {
 		return c.ackThenPoll(ctx, queue, r)
 	}
 	result, err := call[api.PollResult](ctx, c, post(queue, "poll", r))
 	if len(r.Ack) > 0 && refusedWith(err, domain.UnknownField) {
-		c.acksApartUntil.Store(time.Now().Add(time.Minute).Unix()) // by then, the broker may have been upgraded
+		c.acksApartUntil.Store(time.Now().Add(time.Minute).Unix()) // send acks separately for a minute only, since the broker may be upgraded
 		return c.ackThenPoll(ctx, queue, r)
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {

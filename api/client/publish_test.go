@@ -10,7 +10,8 @@ import (
 	"leat/api"
 )
 
-// Pasted into the request, each of these texts would make valid JSON with a field that the caller has not set.
+// The client rejects bytes that are not a single JSON value. Pasted into the request, they could inject a field that
+// the caller has not set.
 func TestBytesThatAreNotJSONAreNotSent(t *testing.T) {
 	t.Parallel()
 	broker := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Errorf("sent to %s", r.URL) }))

@@ -82,7 +82,7 @@ type Publisher struct {
 	room     *semaphore.Weighted                                         // enforces PendingBytes
 	launch   func()                                                      // starts a goroutine that sends batches
 	stop     context.CancelFunc                                          // cancels all requests
-	joined   func(context.Context) (context.Context, context.CancelFunc) // returns a context that stop cancels, too
+	joined   func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also cancelled when the publisher stops
 	requests sync.WaitGroup
 
 	mu      sync.Mutex
@@ -233,12 +233,12 @@ func (p *Publisher) enqueue(mine *publication) error {
 	return nil
 }
 
-// abandon handles the end of the caller's context.
+// abandon stops waiting for a message's result after its caller's context has ended.
 func (p *Publisher) abandon(ctx context.Context, mine *publication) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if mine.ended() {
-		return // the result has arrived at the same time
+		return // the result arrived just as the caller's context ended
 	}
 	if i := slices.Index(p.queue, mine); i >= 0 {
 		p.queue = slices.Delete(p.queue, i, i+1)

@@ -47,7 +47,7 @@ func (p *Publisher) begin(ctx context.Context, f *flight, batch []*publication) 
 	ready := make([]*publication, 0, len(batch))
 	for _, m := range batch {
 		switch {
-		case m.state == withdrawn: // abandon has released its memory already
+		case m.state == withdrawn: // its caller has given up, and its memory is already released
 		case ctx.Err() != nil && m.unsure:
 			p.end(m, api.Published{}, &UnansweredError{ErrClosed})
 		case ctx.Err() != nil:
@@ -71,7 +71,7 @@ func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, p
 		request.Messages[i] = m.message
 	}
 	var headers http.Header
-	if p.config.RetryFor > 0 { // the publisher backs off itself, per key
+	if p.config.RetryFor > 0 { // ask the server not to wait, because the publisher does its own backoff per routing key
 		headers = http.Header{"Prefer": {api.PreferNoWait}}
 	}
 	result, err := p.client.publishBatch(ctx, p.channel, request, headers)
@@ -99,8 +99,8 @@ func concernsKey(err error) bool {
 	return refusedWith(err, domain.QueueFull) || refusedWith(err, domain.Busy)
 }
 
-// halve sends the halves of a batch separately. This is necessary if the server refuses the
-// batch as a whole, even with partial.
+// halve sends the halves of a batch separately. This is necessary if the server rejects the batch as a whole, even with
+// partial=true.
 func (p *Publisher) halve(ctx context.Context, f *flight, batch []*publication) {
 	p.mu.Lock()
 	for _, m := range batch {
@@ -202,7 +202,7 @@ func outcomeOfProblem(problem *api.Problem) outcome {
 		return outcome{temporary: true, unsure: problem.Uncertain}
 	case problem.Code == domain.Internal:
 		return outcome{unsure: true}
-	case problem.Status >= http.StatusInternalServerError: // the response of a proxy
+	case problem.Status >= http.StatusInternalServerError: // any other 5xx status comes from a proxy, not from the broker
 		return outcome{temporary: true, unsure: true}
 	default:
 		return outcome{}

@@ -8,7 +8,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// flight is an in-flight batch. Until it completes, no other batch may contain its ordered keys.
+// flight is an in-flight batch. To preserve order, no other batch may contain the routing keys of its ordered messages
+// until it completes.
 type flight struct {
 	batch     []*publication
 	postponed []*publication  // requeued when the batch completes
@@ -34,8 +35,8 @@ func (p *Publisher) sendBatches(ctx context.Context) {
 	}
 }
 
-// take removes the next batch from the queue, without keys that are paused or in another flight.
-// Without a batch, the goroutine ends.
+// take removes the next batch from the queue, skipping routing keys that are backing off or in another in-flight batch.
+// If there is no batch, the sending goroutine ends.
 func (p *Publisher) take() *flight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -99,7 +100,7 @@ func (p *Publisher) land(ctx context.Context, f *flight) {
 	p.queue = append(back, p.queue...)
 }
 
-// resume ends the pause of all keys.
+// resume ends the retry backoff of all routing keys.
 func (p *Publisher) resume() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

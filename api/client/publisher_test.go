@@ -78,7 +78,7 @@ const timeout = time.Minute
 
 func message(n int) api.Message { return api.Message{Payload: fmt.Appendf(nil, "%d", n)} }
 
-// While the first request is running, the other messages gather.
+// Messages published while the first request is in flight are batched.
 func TestPublisherGathers(t *testing.T) {
 	t.Parallel()
 	first := make(chan struct{})
@@ -265,7 +265,7 @@ func TestPublisherContext(t *testing.T) {
 	require.False(t, unconfirmed, "%v", errs[1])
 	require.ErrorIs(t, errs[1], context.Canceled)
 
-	// Close does not wait forever, either.
+	// Close gives up when its context ends.
 	closing, stop := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer stop()
 	require.ErrorIs(t, p.Close(closing), context.DeadlineExceeded)

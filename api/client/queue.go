@@ -114,14 +114,14 @@ func (c *Client) Messages(ctx context.Context, queue string, f MessagesFilter) (
 	})
 }
 
-// set omits an empty value.
+// set sets a query parameter, unless the value is empty.
 func set(v url.Values, name, value string) {
 	if value != "" {
 		v.Set(name, value)
 	}
 }
 
-// setGiven omits a nil value.
+// setGiven sets a query parameter, unless the value is nil.
 func setGiven(v url.Values, name string, value *string) {
 	if value != nil {
 		v.Set(name, *value)

@@ -9,10 +9,11 @@ import (
 )
 
 const (
-	// reportBurst is the burst size of the rate limit on WorkingFrames.
-	reportBurst = 100
-	// reportEvery is the refill interval of that rate limit, and how often a busy consumer reports its running
+	// reportBurst is the burst size of the rate limit on WorkingFrames, which tell the server which messages are in
 	// handlers.
+	reportBurst = 100
+	// reportEvery is the refill interval of the rate limit on reports of running handlers, and so how often a busy
+	// consumer sends one.
 	reportEvery = 100 * time.Millisecond
 )
 
@@ -24,7 +25,7 @@ const (
 type reports struct {
 	sock     *socket // nil without a connection, or if the server takes no reports
 	credit   int
-	finished []string // reported receipts whose handlers have returned; their settlements may still wait
+	finished []string // receipts reported as in progress whose handlers have returned, perhaps not settled yet
 	watching bool
 }
 
@@ -36,7 +37,8 @@ func (r *reports) finish(h *held) {
 	}
 }
 
-// reportDue reports whether a WorkingFrame must be sent before handling a batch. The caller holds mu.
+// reportDue reports whether the server must be told, with a WorkingFrame, before a handler starts on the batch. The
+// caller holds mu.
 func (k *consumer) reportDue(batch []*held) bool {
 	if k.reports.sock == nil {
 		return false
@@ -47,8 +49,8 @@ func (k *consumer) reportDue(batch []*held) bool {
 
 func suspect(h *held) bool { return h.delivery.Suspect || h.delivery.Attempt > 1 }
 
-// report sends a WorkingFrame before a handler starts. If the rate limit is exhausted, the frame only clears finished
-// messages.
+// report tells the server that a handler is about to start on the batch. If the rate limit is exhausted, it only
+// reports the messages whose handlers have finished.
 func (k *consumer) report(batch []*held) {
 	k.sendReport(func() []*held {
 		if k.reports.credit == 0 && !slices.ContainsFunc(batch, suspect) {

@@ -26,7 +26,7 @@ type settlementWriter struct {
 	sock    *socket
 	session int
 	lease   time.Duration
-	flow    bool          // the server accepts FlowFrames
+	flow    bool          // the server accepts FlowFrames, which pause and resume deliveries
 	snooze  bool          // the server accepts a delay in a release
 	stacks  bool          // the server accepts a stack trace in a nack
 	gone    chan struct{} // closed when the connection has ended
@@ -36,7 +36,7 @@ type settlementWriter struct {
 	unconfirmed map[int64]settlement // waiting for a response, by frame id
 	extensions  map[int64]extension  // waiting for a response, by frame id
 	notBefore   time.Time            // earliest retry of a rejected settlement
-	paused      *bool                // the state sent in the last FlowFrame; nil before the first
+	paused      *bool                // whether the server was last asked to pause or resume deliveries; nil before the first time
 }
 
 // extension is a pending request to extend leases, with their earliest expiry if the server grants it.
@@ -65,8 +65,8 @@ func (c *settlementWriter) run(running context.Context) {
 		deadline <-chan time.Time
 		last     bool
 	)
-	// An empty WorkingFrame tells the server to start the processing timeout only when a handler starts. The extension
-	// covers the messages of the previous connection.
+	// An empty WorkingFrame tells the server to start the processing timeout only when a handler starts. Then extend
+	// the leases of messages carried over from the previous connection.
 	if c.flow && c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extend() {
 		c.sock.drop()
 		return
@@ -244,7 +244,7 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal:
 		c.notBefore = time.Now().Add(settleAgain)
 		c.k.outbox = append(c.k.outbox, s)
-	case s.delay > 0: // fall back to a delayed retry; if that is rejected too, the next case applies
+	case s.delay > 0: // resend a rejected snooze as a delayed nack; the next case handles a rejection of that
 		c.k.outbox = append(c.k.outbox, s.asRetry())
 	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's NackError is invalid
 		s.nack.Action, s.nack.Delay, s.nack.Reason = "retry", nil, s.nack.Reason+" ("+problem.Error()+")"

@@ -22,9 +22,10 @@ const (
 	handshakeWithin = 10 * time.Second
 	// writeWithin is the timeout for writing a frame.
 	writeWithin = 10 * time.Second
-	// defaultSilence is longer than two intervals between the server's pings.
+	// defaultSilence is how long the server may be silent before the client reconnects. It exceeds two of the server's
+	// ping intervals.
 	defaultSilence = 45 * time.Second
-	// maxFrame is greater than the largest message in base64.
+	// maxFrame is the size limit of a received frame. It exceeds the largest message in base64.
 	maxFrame = 256 << 20
 )
 
@@ -91,7 +92,8 @@ func refused(r request, response *http.Response, err error) error {
 
 // read waits for a frame. The caller may keep it.
 func (s *socket) read() ([]byte, error) {
-	// With a context, the library would close the connection without a close code.
+	// Read without a cancellable context: on cancellation, the WebSocket library would close the connection without a
+	// close code.
 	_, reader, err := s.conn.Reader(context.Background())
 	if err != nil {
 		return nil, s.ended(err)

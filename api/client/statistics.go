@@ -85,7 +85,7 @@ func (c *Client) RebuildProjection(ctx context.Context, name string) (api.Projec
 	return c.turnProjection(ctx, name, "rebuild")
 }
 
-// ForceRebuildProjection does the same, even if the log no longer has its first events. The
+// ForceRebuildProjection rebuilds a projection from the log, even if the log no longer has its first events. The
 // projection loses the data from these events.
 func (c *Client) ForceRebuildProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
 	return call[api.ProjectionResult](ctx, c, request{
@@ -93,12 +93,12 @@ func (c *Client) ForceRebuildProjection(ctx context.Context, name string) (api.P
 	})
 }
 
-// RetryProjection makes a failed projection try its event again.
+// RetryProjection makes a failed projection retry the event on which it failed.
 func (c *Client) RetryProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
 	return c.turnProjection(ctx, name, "retry")
 }
 
-// SkipProjection makes a failed projection skip its event.
+// SkipProjection makes a failed projection skip the event on which it failed.
 func (c *Client) SkipProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
 	return c.turnProjection(ctx, name, "skip")
 }

@@ -13,7 +13,7 @@ import (
 // stream.
 type StreamFilter struct {
 	From  string          // earliest, latest, an offset, or a time (RFC 3339); "" means earliest
-	Epoch domain.Position // the epoch of the offset; the server refuses another epoch; 0 means any
+	Epoch domain.Position // expected generation of the stream's offsets; the server rejects a mismatch; 0 means any
 	Key   string          // a pattern for routing keys; "" means all
 	Limit int             // page size, 1 to 1000; 0 is the server's default
 }

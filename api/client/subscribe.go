@@ -20,8 +20,8 @@ type SubscribeConfig struct {
 	// From is the start: earliest, latest, an offset, or a time (RFC 3339). An existing
 	// point takes precedence. Default: latest.
 	From string
-	// Epoch is the epoch of the offset in From. The server refuses the subscription if the
-	// stream has another epoch. Default: 0, no check.
+	// Epoch is the generation of the stream to which the offset in From belongs. The server refuses the subscription if
+	// the stream has another epoch. Default: 0, no check.
 	Epoch domain.Position
 
 	// Point is the replication point from which the subscription resumes, and to which it
@@ -92,11 +92,12 @@ func (c SubscribeConfig) withDefaults() SubscribeConfig {
 	return c
 }
 
-// Message is a message of a stream, with the epoch of its offset.
+// Message is a message of a stream, with the epoch (generation of the stream) to which its offset belongs.
 type Message struct {
 	api.StreamMessage
 	Epoch domain.Position
-	// Generation is that of the replication point when the message was delivered; 0 without a point.
+	// Generation is the replication point's generation, which a reset changes, when the message was delivered; 0
+	// without a point.
 	Generation domain.Position
 	// Reader identifies the subscription at its point; zero without a point, and in a group.
 	Reader domain.Reader
@@ -185,7 +186,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 		err = c.hold(running, l)
 	}
 	if err != nil {
-		// Another subscriber may already process these messages.
+		// Cancel the running handlers, because another subscriber may already be processing their messages.
 		cancel(err)
 	}
 	stop(nil)
@@ -207,7 +208,7 @@ func (s *subscription) request() request {
 	setNumber(query, "epoch", int64(s.config.Epoch))
 	if s.epoch != 0 {
 		setNumber(query, "epoch", int64(s.epoch))
-		query.Set("from", s.received.String()) // with a point, this only lets the broker check that no restore lost the offset
+		query.Set("from", s.received.String()) // resume here; with a replication point, the offset only detects a restore that lost it
 	}
 	set(query, "point", s.config.Point)
 	setNumber(query, "partitions", int64(s.config.Partitions))

@@ -22,7 +22,7 @@ import (
 	"leat/eventstore"
 )
 
-// river serves a stream in memory, and has a client that connects through a proxy.
+// river is a test fixture: an in-memory stream, and a client that connects to it through a proxy.
 type river struct {
 	*client.Client
 	stream *streamfake.Stream
@@ -140,7 +140,7 @@ func TestSubscribe(t *testing.T) {
 	require.EqualValues(t, 10, r.stream.Committed("p"), "the end commits")
 	require.Eventually(t, func() bool { return r.stream.Subscribers() == 0 }, timeout, time.Millisecond)
 
-	// The next subscription continues.
+	// A new subscription to the same replication point resumes after the last commit.
 	r.publish(10, 20)
 	require.NoError(t, r.Subscribe(t.Context(), "s", config, func(_ context.Context, m client.Message) error {
 		got.add(m)
@@ -175,8 +175,7 @@ func TestSubscribeBatches(t *testing.T) {
 	require.Equal(t, 64, largest)
 }
 
-// Connections may break in any way. The consumer still gets every message exactly once,
-// with a point and without.
+// However its connections break, a subscriber gets every message exactly once, with or without a replication point.
 func TestF33SubscribeReconnects(t *testing.T) {
 	t.Parallel()
 	for _, point := range []string{"", "p"} {
@@ -383,7 +382,7 @@ func TestFS10CommitIsRepeated(t *testing.T) {
 	require.NoError(t, stop())
 }
 
-// The window has room for new messages, even if commits are rare.
+// A subscriber that commits rarely does not stall on a full flow-control window.
 func TestSubscribeCommitsRarely(t *testing.T) {
 	t.Parallel()
 	r := newRiver(t)
@@ -438,7 +437,7 @@ func TestBusySubscriptionMergesCommits(t *testing.T) {
 	require.NoError(t, <-ended)
 }
 
-// Handlers may finish, but only within Grace.
+// When a subscription stops, running handlers get the Grace period to finish, and are then cancelled.
 func TestSubscribeGrace(t *testing.T) {
 	t.Parallel()
 	r := newRiver(t)

@@ -24,13 +24,13 @@ type subscription struct {
 	// changed is signaled when there are new commits or acks.
 	changed chan struct{}
 	idle    chan struct{} // closed after all handlers have ended
-	lanes   *lanes[int]   // queues entry numbers by key; nil if all messages are processed in order
+	lanes   *lanes[int]   // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
 
 	mu         sync.Mutex
 	ready      sync.Cond // uses mu; signaled on new messages and on close
 	closed     bool
 	err        error           // the error of a handler
-	epoch      domain.Position // the stream's epoch; 0 before the first connection
+	epoch      domain.Position // changes when the stream is restored or recreated; 0 before the first connection
 	sessions   int             // number of connections so far
 	generation domain.Position // the point's generation, which a reset changes
 	reader     domain.Reader
@@ -47,11 +47,11 @@ type subscription struct {
 	// s.taken or higher are waiting for a handler.
 	entries      []entry
 	first, taken int
-	// received is the offset after the last received message, without a group.
+	// received is the offset after the last received message. It applies only outside a consumer group.
 	received domain.Offset
 	order    order
-	// done has an offset for each lease: all messages before it were handled. Without a
-	// group, there is only the zero lease.
+	// done maps each partition lease to the offset below which all messages were handled. Outside a consumer group, the
+	// only key is the zero lease.
 	done    map[domain.Lease]domain.Offset
 	handled int // number of handled messages
 	told    int // value of handled at the last ack or commit
@@ -61,7 +61,7 @@ type subscription struct {
 	confirmed domain.Offset
 	withdrawn chan struct{} // closed when a reset invalidates the received messages
 	moved     bool          // the server reported that the point was moved
-	marked    time.Time     // when a member of a group last added a mark
+	marked    time.Time     // when this group member last recorded progress past filtered-out messages
 }
 
 // entry is a received message or a mark. A mark records progress past filtered-out messages at the end of a frame.
@@ -73,8 +73,8 @@ type entry struct {
 	next       domain.Offset // the offset that follows this entry
 	session    int
 	done       bool
-	mark       bool           // this entry has no message
-	leases     []domain.Lease // for a mark in a group: the leases that have reached it
+	mark       bool           // no message: the entry only records progress past filtered-out ones
+	leases     []domain.Lease // for a progress-only entry in a group: the partition leases that it advances
 }
 
 func (e *entry) value() Message { return Message{*e.message, e.epoch, e.generation, e.reader} }
@@ -108,11 +108,11 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	case !s.group && s.config.Point == "" && frame.Next != s.received:
 		return &finalError{&GapError{Want: s.received, Got: frame.Next}}
 	}
-	// After a restore, the epoch changes, but the stream still has all received messages.
+	// Accept a changed epoch: the database was restored, but the stream still has all messages received so far.
 	s.epoch = frame.Epoch
 	s.sessions++
-	// Another generation means that an operator has reset the point. Earlier servers show that only by a
-	// position before the last commit.
+	// A changed generation means that an operator has reset the replication point. With older servers, the only sign of
+	// a reset is a start offset before the last commit.
 	renewed := frame.Resumed && s.generation != 0 && frame.Generation != s.generation
 	moved := s.moved || renewed || (!s.group && frame.Next < s.confirmed)
 	s.moved, s.generation = false, frame.Generation
@@ -235,7 +235,7 @@ func (s *subscription) advance() {
 
 func (s *subscription) commits() bool { return s.config.Point != "" && !s.config.NoCommit }
 
-// owesAck reports whether the server needs an ack to keep sending. The caller holds mu.
+// owesAck reports whether an ack is due, to keep the server's flow-control window open. The caller holds mu.
 func (s *subscription) owesAck() bool { return s.handled-s.told >= max(1, s.config.Window/4) }
 
 // signal does a non-blocking send on a wake-up channel.
@@ -352,7 +352,7 @@ func (s *subscription) close() {
 	s.shut()
 }
 
-// shut is close for callers that hold mu.
+// shut stops passing messages to handlers. Unlike with close, the caller holds mu.
 func (s *subscription) shut() {
 	s.closed = true
 	s.ready.Broadcast()

@@ -11,14 +11,14 @@ import (
 	"leat/eventstore/domain"
 )
 
-// KeyFilter selects a page of a key. The zero value selects its oldest messages.
+// KeyFilter selects a page of one routing key's messages. The zero value selects the oldest.
 type KeyFilter struct {
 	From      int64 // version of the first message; 0: the oldest, or the newest if Backwards
 	Backwards bool
 	Limit     int // page size, 1 to 1000; 0 is the server's default
 }
 
-// ReadKey returns a page of a routing key in a versioned stream.
+// ReadKey returns a page of one routing key's messages in a versioned stream.
 func (c *Client) ReadKey(ctx context.Context, stream, key string, f KeyFilter) (api.KeyPage, error) {
 	v := url.Values{}
 	setNumber(v, "from", f.From)

@@ -44,7 +44,7 @@ func (s *Server) append(w http.ResponseWriter, r *Request) error {
 	return s.appendNumbered(w, r, &state, request)
 }
 
-// publish appends messages like any other publisher.
+// publish appends messages through Leat's ordinary publish command.
 func (s *Server) publish(w http.ResponseWriter, r *Request, state *queries.DurableStream, messages []commands.Message) error {
 	result, err := s.config.Commands.Publish(r.Context(), commands.PublishRequest{
 		Channel: r.Name, Actor: r.Actor, Messages: messages, MaxPayload: maxPayload,

@@ -114,7 +114,7 @@ func (s *Server) specOf(r *Request) (spec specification, err error) {
 	return spec, spec.readFork(r)
 }
 
-// maxTTL is ten years.
+// maxTTL is the longest time to live of a stream, in seconds: ten years.
 const maxTTL = 10 * 365 * 24 * 60 * 60
 
 // compare returns an error if a stream that exists has other settings.

@@ -63,7 +63,8 @@ func (s *Server) fork(r *Request, spec *specification) error {
 			spec.DeleteAfter = &source.DeleteAfter
 		}
 	}
-	// The page begins with the message that the sub-offset may cut.
+	// Read the source's message at the fork point, because the fork may inherit its first bytes (the protocol's
+	// sub-offset).
 	page, err := s.config.Queries.StreamMessages(r.Context(), fork.Source, queries.StreamFilter{Start: spec.from, Limit: 1})
 	if isCode(err, eventstore.EpochChanged) || isCode(err, eventstore.OffsetAhead) || isCode(err, eventstore.OffsetGone) {
 		return refuse(headerFork, "is no offset of the stream %q: %s", fork.Source, r.Header.Get(headerFork))
@@ -100,7 +101,8 @@ func (spec *specification) cut(page *queries.StreamPage, contentType string) err
 	return nil
 }
 
-// epochsOf returns the epochs of a fork that branches off its source at an offset.
+// epochsOf returns the epochs (generations of a stream's history), each with its first offset, for a fork that branches
+// off source at end.
 func epochsOf(source *queries.DurableStream, end eventstore.Offset) map[eventstore.Position]eventstore.Offset {
 	epochs := map[eventstore.Position]eventstore.Offset{}
 	for i, epoch := range source.Epochs {
@@ -109,7 +111,8 @@ func epochsOf(source *queries.DurableStream, end eventstore.Offset) map[eventsto
 	maps.DeleteFunc(epochs, func(epoch eventstore.Position, began eventstore.Offset) bool {
 		return began >= end && epoch != source.Epochs[0]
 	})
-	// As after a restore, the new epoch is the time in microseconds, which is greater than any position.
+	// The fork starts a new epoch (generation of the stream). As after a restore, its id is the time in microseconds,
+	// which exceeds any log position.
 	epochs[max(eventstore.Position(time.Now().UnixMicro()), source.Epoch()+1)] = end
 	return epochs
 }

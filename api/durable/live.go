@@ -41,7 +41,7 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 		return err
 	}
 	whole := batch.Next.Offset >= batch.End
-	if whole && len(batch.Messages) > 0 { // the stream may have been closed with these messages
+	if whole && len(batch.Messages) > 0 { // reload the state: the last append may also have closed the stream
 		fresh, err := s.config.Queries.DurableStream(r.Context(), r.Name)
 		if err != nil {
 			return err

@@ -54,7 +54,7 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 	default:
 		err = refuse("live", "must be long-poll or sse, not %.100q", live)
 	}
-	if isCode(err, eventstore.EpochChanged) { // the protocol has a single status for data that is gone
+	if isCode(err, eventstore.EpochChanged) { // report a replaced stream as gone: the protocol has no other status for it
 		return eventstore.NewError(eventstore.OffsetGone, "The stream %q has other messages now than when it gave the offset %s.", r.Name, offsets[0])
 	}
 	return err
@@ -90,7 +90,7 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	if closed {
 		tag += ":c"
 	}
-	if n := erasedAmong(page.Messages); n > 0 { // a cache must not keep what was erased
+	if n := erasedAmong(page.Messages); n > 0 { // change the ETag, so that caches drop erased payloads
 		tag += ":e" + strconv.Itoa(n)
 	}
 	tag += `"`

@@ -128,7 +128,7 @@ func Source(r *http.Request) string {
 	}
 	name, err := url.PathUnescape(strings.TrimPrefix(path, "/"))
 	if err != nil {
-		return path // the lookup will report it as not found
+		return path // badly escaped, so the stream lookup will report it as not found
 	}
 	return name
 }

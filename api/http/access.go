@@ -64,8 +64,8 @@ func (s *server) allow(c *call, need access.Right, channels ...string) error {
 	return nil
 }
 
-// allowFound is allow for channels that the caller has not named. The error does not have their names, so that the
-// caller cannot learn them by trying ids.
+// allowFound checks the caller's rights on channels that were looked up, not named in the request. The error omits
+// their names, so that the caller cannot learn them by trying ids.
 func (s *server) allowFound(c *call, need access.Right, channels ...string) error {
 	err := s.allow(c, need, channels...)
 	if errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
@@ -92,7 +92,7 @@ func (s *server) streamingContext(c *call, hurry func()) (context.Context, func(
 	ctx, forget := s.open.context(held, hurry)
 	return ctx, func() {
 		if !stop() {
-			<-hurried // hurry uses the ResponseWriter, which must not outlive the request
+			<-hurried // wait for the cancellation callback: it must not use the ResponseWriter after the request
 		}
 		forget()
 		end()

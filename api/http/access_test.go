@@ -28,7 +28,7 @@ func basic(name, password string) header {
 	return header{"Authorization": "Basic " + base64.StdEncoding.EncodeToString([]byte(name+":"+password))}
 }
 
-// setupUsers makes the administrator ann. The requests of the site are hers.
+// setupUsers starts a test broker with the administrator ann, and authenticates requests as her.
 func setupUsers(t testing.TB) site {
 	t.Helper()
 	s := setup(t)
@@ -36,7 +36,7 @@ func setupUsers(t testing.TB) site {
 	return s
 }
 
-// user makes a user, and returns a site whose requests are those of the user.
+// user creates a user, and returns a test client authenticated as that user.
 func (s site) user(name, role string, permissions ...api.Permission) site {
 	s.t.Helper()
 	spec, err := json.Marshal(api.UserSpec{Name: name, Role: role, Permissions: permissions, Token: true})
@@ -224,7 +224,7 @@ func TestRolesAndRoutes(t *testing.T) {
 	require.Equal(t, http.StatusUnauthorized, anonymous.call("GET", "/v1/nothing", "").status)
 }
 
-// Channels that are not in the path need rights, too.
+// Rights are also checked for channels named in the request body.
 func TestChannelsInBodies(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
@@ -428,7 +428,8 @@ func TestWrongPasswords(t *testing.T) { // not parallel: guesses must outpace th
 	s.must(200, "PATCH", "/v1/users/ann", `{"password":"another horse"}`)
 	require.NotEqual(t, 200, anonymous.call("GET", "/v1/session", "", basic("ann", "correct horse")).status)
 
-	// One attacker does not lock the user out elsewhere. A proxy on this machine names the addresses.
+	// A lockout after wrong passwords applies only to the attacker's address, which a local proxy passes in
+	// X-Forwarded-For.
 	guessUntilLocked()
 	anonymous.must(429, "GET", "/v1/session", "", basic("ann", "another horse"))
 	conn := anonymous.connect("/v1/queues/q/consume", http.Header{"Authorization": {basic("ann", "another horse")["Authorization"]}})
@@ -532,7 +533,7 @@ func TestConnectionsEnd(t *testing.T) {
 	}
 }
 
-// With the first user, connections without credentials end.
+// Creating the first user closes all unauthenticated connections.
 func TestFirstUserEndsOpenConnections(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
@@ -596,7 +597,7 @@ func TestSessionsAndTickets(t *testing.T) {
 	person.must(401, "GET", "/v1/session", "")
 	require.Equal(t, api.CloseNoAccess, readFrame[api.ErrorFrame](t, conn).Close, "the connection ends with the session")
 
-	// A session ends when it is not used, and with its token.
+	// A session ends when it is idle for too long, or when the token that it logged in with is revoked.
 	token := read[api.Token](s.must(201, "POST", "/v1/users/ann/tokens", ""))
 	byToken := s
 	byToken.as = bearer(token.Token)
@@ -640,8 +641,8 @@ func TestDenialsAreBounded(t *testing.T) {
 	require.Less(t, len(events), 10)
 }
 
-// A client that reads messages of an audited channel leaves an event for each kind of request. If it repeats a request,
-// it leaves no other event for a while. Only operators turn this on and off.
+// Reading an audited channel logs one event per client and kind of request. Repeats are not logged for a while. Only
+// operators can turn auditing on and off.
 func TestAuditedChannels(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
@@ -683,7 +684,8 @@ func TestAuditedChannels(t *testing.T) {
 	app.must(200, "GET", "/v1/messages/"+id, "", client)
 	require.Len(t, reads(), 8, "the whole log has the messages of both channels")
 
-	// The history of a copy also includes its lineage.
+	// Reading a copy's history counts as a read of the audited source channel, because the history includes the
+	// lineage.
 	app.must(201, "PUT", "/v1/links", `{"source":"q","target":"plain"}`)
 	copied := read[api.PublishResult](app.must(201, "POST", "/v1/channels/q/messages", `{"messages":[{"payload":1}]}`)).Messages[0].MessageID + 1
 	app.must(200, "GET", "/v1/messages/"+copied.String()+"/history?lineage=false", "")

@@ -13,7 +13,8 @@ import (
 	"leat/eventstore"
 )
 
-// read reads the whole body, which may have up to limit bytes. It counts against the budget until the response is sent.
+// read reads the whole body, up to limit bytes. It counts against the broker's memory budget until the response is
+// sent.
 func (c *call) read(limit int64) ([]byte, error) {
 	if c.r.Body == http.NoBody {
 		return []byte{}, nil

@@ -138,7 +138,7 @@ func TestBrowser_System(t *testing.T) {
 	allowed.expect("", report{State: "open", Next: 4})
 	allowed.expect(allowed.at(socket, "point", "p", "from", "3"), report{State: "message", Offset: 4})
 
-	// With a point, the broker knows the position.
+	// With a replication point, the broker remembers where the page resumes after a reload.
 	allowed.expect("", report{State: "open", Next: 3})
 	allowed.expect("", report{State: "message", Offset: 3})
 	allowed.expect("", report{State: "message", Offset: 4})

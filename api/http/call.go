@@ -29,7 +29,7 @@ type call struct {
 	query    values
 	account  budget.Account    // memory of the body, and of what is decoded from it
 	identity access.Identity   // the user whose credentials were checked; handlers run only if they are valid
-	need     access.Right      // the right that the request needs, on the channel
+	need     access.Right      // the right that the request needs on its channel
 	channel  string            // "" stands for all channels
 	actor    string            // user/client, where client is the Leat-Client header or else the remote host
 	stuck    time.Duration     // idle timeout for a client that neither sends nor reads
@@ -134,7 +134,7 @@ func (c *call) respond(status int, v any) error {
 		return err
 	}
 	data = append(data, '\n')
-	*buffer = data // append may have made a larger buffer
+	*buffer = data // keep the possibly grown slice for the buffer pool
 	c.write(status, jsonType, data)
 	return nil
 }
@@ -143,7 +143,7 @@ func (c *call) write(status int, contentType string, data []byte) {
 	c.w.Header().Set("Content-Type", contentType)
 	c.w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	c.w.WriteHeader(status)
-	if len(data) > pieceSize { // a large write may block on the network
+	if len(data) > pieceSize { // a large write may block on the network, so it needs a deadline
 		control := http.NewResponseController(c.w)
 		_ = control.SetWriteDeadline(time.Now().Add(c.stuck + time.Duration(len(data)/slowestReader)*time.Second))
 		defer func() { _ = control.SetWriteDeadline(time.Time{}) }()

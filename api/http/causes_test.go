@@ -25,7 +25,7 @@ func (s site) flow(id eventstore.MessageID, query string) api.Flow {
 	return read[api.Flow](s.must(200, "GET", fmt.Sprintf("/v1/messages/%d/flow?%s", id, query), ""))
 }
 
-// flowIDs reads all pages of a flow.
+// flowIDs returns the ids of a flow (messages linked by cause and effect), from all pages.
 func (s site) flowIDs(id eventstore.MessageID, query string) (all ids) {
 	s.t.Helper()
 	for page := s.flow(id, query); ; page = s.flow(id, query+"&cursor="+page.NextCursor) {
@@ -164,7 +164,7 @@ func TestFlow(t *testing.T) {
 	invoice := s.effect("invoices", billed.MessageID)
 	other := s.effect("reports")
 	s.awaitCauses()
-	s.must(200, "POST", "/v1/projections/causes/stop", "") // later effects must be found by scanning the log
+	s.must(200, "POST", "/v1/projections/causes/stop", "") // stop indexing causes, so that queries must scan the log
 	require.Equal(t, invoice, s.reject("invoices"))
 
 	page := s.flow(invoice, "scope=ancestors")

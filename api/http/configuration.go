@@ -100,7 +100,7 @@ func (s *server) respondWithPlan(c *call, apply bool) error {
 		if err != nil {
 			return err
 		}
-		if forbidden != nil && !how.Prune { // an empty section changes nothing, so it needs no right
+		if forbidden != nil && !how.Prune { // without pruning, an empty section of the file is a no-op and needs no right
 			file = file.WithoutEmptySections()
 		}
 		if (file.Users != nil || file.VHosts != nil) && forbidden != nil {

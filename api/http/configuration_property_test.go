@@ -48,7 +48,8 @@ users: {u: %s}`,
 		queue, drawFields(t, "enabled: no | yes", "coolDown: 0 | "+long), drawFields(t, "age: "+long, "bytes: 0 | 1GiB"), link, schedule, user)
 }
 
-// Whatever was declared before, the plans of an applied file, of the stored copy and of the export are empty.
+// After a configuration file is applied to any prior state, planning the file, its stored copy or an export shows no
+// changes.
 func TestPlanAfterApplyIsEmpty(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)

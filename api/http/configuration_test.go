@@ -116,7 +116,7 @@ create user shop permissions:>[{"channels":"events.#","rights":["configure"]},{"
 	require.JSONEq(t, export, string(other.must(200, "GET", "/v1/config", "").body))
 }
 
-// What was changed by hand is noticed, and settings that the file leaves out have their defaults again.
+// Manual changes are reported as drift, and applying the file resets the settings that it omits to their defaults.
 func TestConfigurationDrift(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
@@ -131,7 +131,7 @@ func TestConfigurationDrift(t *testing.T) {
 	s.must(204, "DELETE", "/v1/relays/outbox", "")
 	s.must(200, "PATCH", "/v1/users/shop", `{"permissions":[]}`)
 	s.declare("by-hand", `{}`)                                                            // not drift, because no file has ever declared it
-	s.must(200, "PATCH", "/v1/channels/jobs", `{"policy":{"paused":"the bank is down"}}`) // a pause is not drift either
+	s.must(200, "PATCH", "/v1/channels/jobs", `{"policy":{"paused":"the bank is down"}}`) // pausing a queue is not configuration drift
 	require.Equal(t, 3, status().Drift)
 	require.Regexp(t, `(?m)^leat_config_drift 3$`, string(s.must(200, "GET", "/metrics", "").body))
 	differences := s.plan("")
@@ -190,7 +190,7 @@ func TestConfigurationOrder(t *testing.T) {
 	require.Contains(t, s.plan(`users: {ann: {role: operator}}`), "no_admin")
 }
 
-// Operators apply configurations, but only administrators those with users.
+// Operators may apply configurations, but one that declares users needs an administrator.
 func TestConfigurationRights(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)

@@ -49,7 +49,7 @@ func TestConsume(t *testing.T) {
 	frame := readFrame[api.ConsumingFrame](t, filtered)
 	require.Equal(t, []any{7, "2m0s", "you"}, []any{frame.Prefetch, frame.Lease.String(), frame.Consumer})
 	s.publish("q", `{"routingKey":"b,c","payload":{"n":1234567890123456789, "k":1,"k":2}}`)
-	_ = conn.CloseNow() // it may have taken the message: then it comes back
+	_ = conn.CloseNow() // if this consumer got the message, closing returns it to the queue
 	got := readFrame[api.DeliveriesFrame](t, filtered)
 	require.Equal(t, `{"n":1234567890123456789, "k":1,"k":2}`, string(got.Deliveries[0].Bytes()))
 	require.Equal(t, 1, got.Deliveries[0].Attempt)

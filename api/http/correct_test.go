@@ -58,7 +58,7 @@ func TestG6Correction(t *testing.T) {
 	require.Equal(t, `redriven {"price":-1}`, s.stored(dead).State+" "+string(s.stored(dead).Payload))
 	require.Equal(t, eventstore.MessageNotDead, s.must(http.StatusConflict, http.MethodPost, correctPath("orders", dead), `{"payload":2}`).problem().Code)
 
-	// A correction follows links only if it is sent to another channel.
+	// A corrected dead letter is routed along links only if it is sent to a channel other than its own queue.
 	again := s.correct("orders", s.reject("orders"), `{"routingKey":"bob","headers":{},"to":"shop"}`).MessageID
 	require.Equal(t, `{"price": 19.90}`, string(s.stored(again).Payload))
 	require.Empty(t, strings.Trim(string(s.stored(again).Headers), "{}"))
@@ -90,7 +90,8 @@ func (s site) viewsAgree() {
 	}
 }
 
-// A correction passes the circuit that its dead letter has opened, so it comes before the rest of its key.
+// The corrected version of a dead letter bypasses the circuit breaker that the original opened, so it is delivered
+// before the other messages of its routing key.
 func TestCorrectionPassesItsCircuit(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
@@ -106,7 +107,7 @@ func TestCorrectionPassesItsCircuit(t *testing.T) {
 	require.Equal(t, result.MessageID, d.MessageID)
 	s.must(http.StatusOK, http.MethodPost, "/v1/queues/q/ack", `{"receipts":`+receipts(d)+`}`)
 
-	// Under another key, it must not overtake that key's dead letters.
+	// A corrected message that moves to another routing key must not overtake that key's dead letters.
 	s.publish("q", `{"routingKey":"bob","payload":3}`)
 	result = s.correct("q", s.reject("q"), `{"routingKey":"ann"}`)
 	require.True(t, result.DeadLettered)
@@ -171,7 +172,8 @@ func TestErasureReachesCorrections(t *testing.T) {
 	s.viewsAgree()
 }
 
-// Bytes that are not JSON do not inherit a JSON content type. Every other type stays, and a named one counts, as in a publish.
+// A corrected message inherits the dead letter's content type, unless that is JSON and the new payload is not. An
+// explicit type wins, as in a publish.
 func TestContentTypeOfACorrection(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -13,10 +13,11 @@ import (
 // deathReasons are the reasons of dead letters. Each has a series from the start, because rate() misses the first sample.
 var deathReasons = [...]string{"rejected", "non_retryable", "retries_exhausted", "expired", "queue_full", "circuit_open"}
 
-// processingBuckets are in seconds. Each has to be one of the upper bounds of queries.Totals.
+// processingBuckets are the histogram buckets of processing time, in seconds. Each must also be a bucket bound of
+// queries.Totals.
 var processingBuckets = [...]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 25, 100, 500, 2500}
 
-// Indexes into a tally.
+// Indexes into tally, the array of a channel's counter values.
 const (
 	tallyPublished = iota
 	tallyDelivered
@@ -25,8 +26,8 @@ const (
 	tallyRemoved
 	tallyProcessed
 	tallySeconds
-	tallyDeaths                                    // one for each of deathReasons
-	tallyBuckets = tallyDeaths + len(deathReasons) // one for each of processingBuckets
+	tallyDeaths                                    // first of the dead-letter counters, one per entry of deathReasons
+	tallyBuckets = tallyDeaths + len(deathReasons) // first of the processing-time histogram buckets
 )
 
 // tally has the values of all series of a channel.
@@ -100,15 +101,15 @@ var (
 // the broker started.
 type counters struct {
 	started time.Time
-	before  map[eventstore.ChannelID]tally // the last reading of the channels beyond mostLabels
-	others  map[string]*tally              // the shared series, by channel kind
+	before  map[eventstore.ChannelID]tally // previous totals of the channels beyond the cardinality limit
+	others  map[string]*tally              // sums for the channels beyond the cardinality limit, by channel kind
 }
 
 func newCounters() *counters {
 	return &counters{started: time.Now(), others: map[string]*tally{commands.Queue: {}, commands.Stream: {}, commands.Exchange: {}}}
 }
 
-// metrics returns the series of channels, which are in the order of their ids.
+// metrics returns the Prometheus counters of the channels, which must be sorted by id.
 func (k *counters) metrics(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) (list []prometheus.Metric) {
 	count, beyond := map[string]int{}, map[eventstore.ChannelID]tally{}
 	for i := range channels {

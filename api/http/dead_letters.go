@@ -200,7 +200,7 @@ func (s *server) correctedType(c *call, req *commands.CorrectRequest) (string, e
 	}
 	dead, err := s.Queries.Message(c.ctx(), req.ID)
 	switch {
-	case errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}): // the command returns a more specific error
+	case errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}): // leave it to the correction command, whose error is more specific
 		return spec.ContentBytes, nil
 	case err != nil:
 		return "", err
@@ -262,7 +262,7 @@ func (c *call) deadLetters(ids []eventstore.MessageID, filter *api.DeadLettersFi
 // inSteps runs a command that may take many steps. If Accept asks for NDJSON, the response has a line
 // for each step. An error after the first line breaks the connection.
 func inSteps[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, error)) error {
-	c.wrote = true // each step commits
+	c.wrote = true // each step commits, so a later error does not mean that nothing changed
 	if !strings.Contains(c.r.Header.Get("Accept"), ndjsonType) {
 		result, err := run(nil)
 		if err != nil {

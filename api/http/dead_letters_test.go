@@ -167,7 +167,8 @@ func TestDeadLetterGroups(t *testing.T) {
 	require.Equal(t, eventstore.ChannelNotFound, admin.must(http.StatusNotFound, http.MethodGet, "/v1/dead-letters?channel=no", "").problem().Code)
 }
 
-// Reasons that differ only in values are one group, and the text of the group selects them.
+// Failure reasons that differ only in embedded values form one group of dead letters, and the group's text works as a
+// filter for them.
 func TestDeadLetterGroupsIgnoreValues(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

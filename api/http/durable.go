@@ -49,7 +49,7 @@ func (s *server) serveDurable(c *call) error {
 			return err
 		}
 	}
-	if api.IsJSON(c.r.Header.Get("Content-Type")) { // each element of an array is a message
+	if api.IsJSON(c.r.Header.Get("Content-Type")) { // each JSON array element becomes a message, so reserve memory for each
 		if err := c.account.Take(budget.Message * int64(min(bytes.Count(request.Body, []byte{','}), strict.MaxMessages))); err != nil {
 			return err
 		}

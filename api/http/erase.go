@@ -23,7 +23,8 @@ var eraseDoc = operation{
 	},
 }
 
-// eraseBody has room for the 100,000 archived messages that leat erase sends at most.
+// eraseBody is the body size limit of an erase request. It fits the 100,000 archived messages that leat erase sends at
+// most.
 const eraseBody = 32 << 20
 
 func (s *server) erase(c *call) error {

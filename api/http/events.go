@@ -68,7 +68,7 @@ func (s *server) listEvents(c *call) error {
 		if settled, err = s.Queries.Settled(c.ctx()); err != nil {
 			return err
 		}
-		if filter.From <= settled+1 { // a From beyond the settled log is rejected below
+		if filter.From <= settled+1 { // the log is final up to settled; a From beyond that is rejected below
 			filter.To = min(cmp.Or(filter.To, settled), settled)
 		}
 	}
@@ -207,7 +207,7 @@ func plainEvent(e *queries.Event) api.Event {
 func EventOf(e *queries.Event) api.Event {
 	event := plainEvent(e)
 	if e.Kind != eventstore.MessagePublished {
-		event.Headers = e.Headers // headers of copies, which replace headers of the origin
+		event.Headers = e.Headers // on a copy event, these override the original message's headers
 	} else {
 		if event.Priority == nil {
 			event.Priority = new(0)
@@ -218,7 +218,7 @@ func EventOf(e *queries.Event) api.Event {
 	return event
 }
 
-// publishedContent adds the defaults, which the log leaves out.
+// publishedContent returns the content of a publish event, filling in the defaults that the log omits.
 func publishedContent(e *queries.Event) api.Content {
 	contentType := api.ContentJSON
 	if e.ContentType != nil {

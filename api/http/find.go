@@ -55,7 +55,7 @@ func (s *server) find(c *call) error {
 	return inSteps(c, foundOf, func(progress func(queries.Found)) (queries.Found, error) {
 		found, err := s.Queries.Find(ctx, filter, progress)
 		if progress != nil {
-			found.Messages = nil // already sent in the progress lines
+			found.Messages = nil // the matches were already streamed in the NDJSON progress lines
 		}
 		return found, endOf(ctx, err)
 	})

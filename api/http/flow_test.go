@@ -151,7 +151,7 @@ func checkEvents(t *testing.T, s site) {
 	}
 	require.Len(t, strings.Split(strings.TrimSpace(string(lines.body)), "\n"), len(all))
 
-	// The pages contain the same events.
+	// Paging through the log returns the same events as reading it at once.
 	var positions []string
 	path := "/v1/events?limit=2"
 	for range len(all) {

@@ -34,7 +34,7 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 		if s.judgeFlow(c, progress, flow); flow.Outcome != api.FlowPending {
 			return nil
 		}
-		if s.flushPoints(c.ctx(), progress.Steps); time.Now().After(deadline) { // flush even at the timeout, for the client's next poll
+		if s.flushPoints(c.ctx(), progress.Steps); time.Now().After(deadline) { // flush auto-commits even on timeout, for the next poll
 			return nil
 		}
 		pause = backoff.Next(pause)
@@ -55,7 +55,8 @@ func (s *server) flushPoints(ctx context.Context, steps []queries.FlowStep) {
 	}
 }
 
-// judgeFlow sets the outcome of a flow. Steps in channels that the caller may not read count, but are not named.
+// judgeFlow decides whether a flow (a message and all that it caused) is finished, failed or pending. Messages in
+// channels that the caller may not read count, but are not named.
 func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flow) {
 	flow.Unfinished = nil
 	hidden := map[string]bool{}
@@ -94,7 +95,7 @@ func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flo
 	}
 }
 
-// stepSummary says why a step has failed or is pending.
+// stepSummary says why the processing of one message in a flow has failed or is pending.
 func stepSummary(step api.FlowStep) string {
 	message := fmt.Sprintf("Message %d in %s", step.MessageID, step.Channel)
 	switch failed := step.Status == queries.StepFailed; {

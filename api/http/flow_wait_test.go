@@ -11,7 +11,7 @@ import (
 	"leat/eventstore"
 )
 
-// awaited checks a flow once, and compares its outcome.
+// awaited checks once whether a message and all that it caused are processed, and asserts the outcome and summary.
 func (s site) awaited(id eventstore.MessageID, outcome, summary string) api.Flow {
 	s.t.Helper()
 	flow := s.flow(id, "wait=1ms")
@@ -23,7 +23,7 @@ func (s site) awaited(id eventstore.MessageID, outcome, summary string) api.Flow
 func TestWaitingForAFlow(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
-	s.must(200, "POST", "/v1/projections/causes/stop", "") // the index of causes has none of the effects
+	s.must(200, "POST", "/v1/projections/causes/stop", "") // stop indexing causes, so that queries must scan the log
 	s.declare("orders", `{"kind":"stream"}`)
 	for _, queue := range []string{"billing", "mails", "parked"} {
 		s.declare(queue, `{}`)
@@ -46,7 +46,7 @@ func TestWaitingForAFlow(t *testing.T) {
 	reminder := s.publish("mails", fmt.Sprintf(`{"payload":1,"delay":"1h","causedBy":[%d]}`, bill.MessageID))
 	settle("ack", "billing", bill, "")
 	settle("nack", "mails", s.poll("mails", 1)[0], `,"delay":"1h","reason":"no route","errorClass":"SMTP"`)
-	s.must(200, "PATCH", fmt.Sprintf("/v1/queues/mails/messages/%d", mail), `{"priority":3}`) // it stays in backoff
+	s.must(200, "PATCH", fmt.Sprintf("/v1/queues/mails/messages/%d", mail), `{"priority":3}`) // a priority change does not end the retry backoff
 	s.must(200, "POST", totals+"/fail", `{"offset":0,"reason":"deadlock"}`)
 	require.Equal(t, []api.FlowStep{
 		{MessageID: mail, Channel: "mails", Status: "pending", State: "delayed", Error: "SMTP: no route"},
@@ -61,7 +61,7 @@ func TestWaitingForAFlow(t *testing.T) {
 	settle("nack", "mails", s.poll("mails", 1)[0], `,"action":"deadLetter","reason":"no address","errorClass":"Bounce"`)
 	s.awaited(order, "failed", fmt.Sprintf("Message %d in mails is a dead letter: rejected: Bounce: no address", mail))
 	require.NotContains(t, fmt.Sprint(reader.awaited(order, "failed", "may not read")), "no address")
-	s.awaited(reminder, "finished", "") // neither ancestors nor relatives count
+	s.awaited(reminder, "finished", "") // only a message's descendants affect its outcome, not ancestors or siblings
 
 	s.correct("mails", mail, `{"payload":2}`)
 	corrected := s.poll("mails", 1)[0]
@@ -71,7 +71,8 @@ func TestWaitingForAFlow(t *testing.T) {
 	require.Equal(t, []api.FlowStep{{MessageID: reminder, Channel: "mails", Status: "delayed", State: "delayed"}}, flow.Unfinished)
 	require.Equal(t, "acked", flow.Messages[len(flow.Messages)-1].State)
 
-	// A snooze is a delay on purpose, even after a failure. Retention does not turn a failure into a success.
+	// A snoozed message is delayed on purpose, so its flow counts as finished even after a failed attempt. A dead
+	// letter still fails its flow after retention has removed it.
 	s.declare("brief", `{"policy":{"deadLetterRetention":"1s"}}`)
 	snoozed := s.effect("brief")
 	settle("nack", "brief", s.poll("brief", 1)[0], `,"delay":"0s"`)

@@ -150,7 +150,7 @@ func flag(on bool) float64 {
 	return 0
 }
 
-// ofDisk returns no sample if the broker does not know the disk.
+// ofDisk returns value, or NaN (no sample) if the disk size is unknown.
 func ofDisk(d *database, value float64) float64 {
 	if d.disk.TotalBytes == 0 {
 		return math.NaN()
@@ -239,7 +239,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 			return slices.DeleteFunc(slices.Clone(channels), func(c queries.ChannelStatus) bool { return c.Kind != kind }), err
 		}
 	}
-	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // older channels keep their labels
+	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so they keep their own series
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
 	read(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
 	read(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },

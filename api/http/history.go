@@ -81,7 +81,7 @@ func (s *server) getLineage(c *call) error {
 	return c.respond(http.StatusOK, lineageOf(&family))
 }
 
-// channelsOf returns the channel of each member of a family.
+// channelsOf returns the channel of each message in a lineage.
 func channelsOf(family *queries.Lineage) []string {
 	channels := make([]string, len(family.Members))
 	for i := range family.Members {

@@ -55,7 +55,8 @@ func TestSnapshotsOfAKey(t *testing.T) {
 	require.Equal(t, []bool{false, false}, valid("short", 4, "", before), "of a key that was erased")
 	require.Equal(t, []bool{true, true}, valid("short", 8, "", basis("short")), "of the key's next history")
 
-	// A restore has lost the version 121 of other, which is given again, and has undone the versions 9 and 10 of short.
+	// Simulate a database restore: the key "other" loses version 121, which is then reused, and the key "short" loses
+	// versions 9 and 10.
 	short := basis("short")
 	exec(`insert into leat.epochs select channel_id, 1e15, next_offset from leat.stream_ends`)
 	exec(`insert into leat.spent_versions select 8, 10, id, leat_core.key_pseudonym(id, 'short') from leat.channels where name = 's'`)
@@ -99,7 +100,7 @@ func TestLookupOfAnAppend(t *testing.T) {
 	require.Empty(t, lookup("bob?dedupId=c"))
 
 	s.must(200, "POST", "/v1/erase", fmt.Sprintf(`{"messageIds":[%d]}`, want[0].MessageID))
-	want[0].Version = 0 // erased with the key
+	want[0].Version = 0 // erasure removes the message's version along with its routing key
 	require.Equal(t, want, lookup("ann?dedupId=c"), "an erasure does not let the command run again")
 	_, err := s.pool.Exec(t.Context(), `update leat.dedup set expires_at = clock_timestamp()`)
 	require.NoError(t, err)

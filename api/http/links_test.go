@@ -115,7 +115,8 @@ func TestExchange(t *testing.T) {
 	require.Equal(t, "type", p.Errors[0].Field)
 }
 
-// A plan has to know the type that the database infers, or it would create these links again and again.
+// If a link omits its match type, planning must infer the same type as the database, or every apply would create the
+// link again.
 func TestLinkWithoutMatchTypeInConfiguration(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

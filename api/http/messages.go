@@ -229,7 +229,7 @@ func storedMessage(m *queries.Message, withPayload bool) api.StoredMessage {
 	content := api.Content{ContentType: m.ContentType, Headers: m.Headers}
 	switch {
 	case withPayload && m.PayloadSize > 0:
-		content.PayloadBase64 = &m.Payload // truncated JSON may be valid but wrong, such as 1 for 12
+		content.PayloadBase64 = &m.Payload // use base64: truncated JSON may be valid but wrong, such as 1 for 12
 	case withPayload:
 		content = api.ResponseContent(m.Payload, m.ContentType, m.Headers)
 	}

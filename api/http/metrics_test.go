@@ -108,7 +108,7 @@ func TestMetricsOfHeldLog(t *testing.T) {
 	require.NoError(t, err)
 	got := s.samples()
 	require.Positive(t, got["leat_log_settled_held_seconds"])
-	require.Contains(t, got, "leat_database_horizon_held_seconds") // sessions of other tests may hold it back, too
+	require.Contains(t, got, "leat_database_horizon_held_seconds") // any value: other tests' sessions can also hold back vacuum
 	require.Less(t, got["leat_log_settled_position"], got["leat_log_last_position"])
 }
 
@@ -162,7 +162,7 @@ func TestScrapesShareReadings(t *testing.T) {
 	})
 }
 
-// What leaves a channel without a consumer is counted too.
+// The metrics also count messages removed by expiry or retention.
 func TestMetricsOfExpiryAndRetention(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

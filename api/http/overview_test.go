@@ -10,7 +10,8 @@ import (
 	"leat/api"
 )
 
-// A message waits from its publish, or from the end of its delay. In a delay queue it does not wait for a consumer.
+// A message's wait time starts at its publish, or at the end of its delay. Messages in a delay queue (one that forwards
+// them on expiry) do not count as waiting.
 func TestOverviewMeasuresWaits(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -72,7 +72,8 @@ func TestExactBytesOfAnything(t *testing.T) {
 		require.Equal(t, test.payload, string(d.Bytes()))
 	}
 
-	// A JSON file comes in both fields, and a consumer may pass on both, after its parser has rewritten the value.
+	// JSON with surrounding white space is delivered in both payload and payloadBase64. A consumer may republish both,
+	// even after its parser has reformatted payload.
 	const file = "{\r\n \"a\": 1.0\r\n}\r\n"
 	exact := `"payloadBase64":"` + base64.StdEncoding.EncodeToString([]byte(file)) + `"`
 	for _, other := range []string{`"contentType":"application/json"`, `"payload":{"a":1}`} {

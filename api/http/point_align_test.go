@@ -23,7 +23,8 @@ type readModel struct {
 	rows map[int]domain.StoredOffset
 }
 
-// withRows returns a read model that has never been checked. applied has the last offset of each partition.
+// withRows returns a read model whose stored offsets the broker has not yet checked. applied has the last offset of
+// each partition.
 func withRows(s site, applied map[int]domain.Offset) readModel {
 	m := readModel{s, map[int]domain.StoredOffset{}}
 	for partition, offset := range applied {
@@ -102,14 +103,14 @@ func TestAlignConvertsPartitions(t *testing.T) {
 	s.declare("s", `{"kind":"stream"}`)
 	s.publish("s", keyed("b c a b"))
 	s.must(201, "PUT", pointP, `{"from":"earliest"}`)
-	m := withRows(s, map[int]domain.Offset{0: 2}) // this row would also fit four partitions
+	m := withRows(s, map[int]domain.Offset{0: 2}) // this stored offset would also be plausible with four partitions
 	m.recreate(`{"from":"earliest","partitions":4}`)
 	require.Zero(t, m.align())
 	require.Equal(t, 3, m.next())
 	require.EqualValues(t, 2, m.rows[1].Offset)
 
 	m.apply(1, 3)
-	for range 6 { // more than a page
+	for range 6 { // enough messages for more than one page
 		s.publish("s", keyed(strings.Repeat("a ", 1000)))
 	}
 	s.publish("s", keyed("c a"))
@@ -141,7 +142,7 @@ func TestPointRefusesAFormerReader(t *testing.T) {
 	}
 	first := join("")
 	require.NotEqual(t, first, join("&reader="+first.String()))
-	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":0,"reader":%q}`, first)) // it has only reconnected, and left
+	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":0,"reader":%q}`, first)) // a reader's id stays valid after its own reconnect
 
 	second := join("")
 	for path, body := range map[string]string{

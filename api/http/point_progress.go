@@ -38,7 +38,7 @@ func (s *server) awaitPoint(c *call) error {
 			return s.respondWithOutcome(c, offset, outcome)
 		}
 		s.Points.Flush(c.ctx(), c.name(), c.param("point"))
-		supervise.Sleep(c.ctx(), pause) // zero the first time, because the flush may have been enough
+		supervise.Sleep(c.ctx(), pause) // no pause the first time: flushing pending commits may have been enough
 		pause = backoff.Next(pause)
 	}
 }
@@ -62,7 +62,8 @@ func (s *server) respondWithOutcome(c *call, offset eventstore.Offset, outcome s
 	return e
 }
 
-// patchPoint applies a patch. Parking publishes to the queue, so it needs that right.
+// patchPoint changes a replication point's settings. Setting a queue in which to park failed messages needs the right
+// to publish to it.
 func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	if patch == (api.PointPatch{}) {
 		return invalid("paused", "must be given, or match, maxAttempts, parkIn or retry")
@@ -77,7 +78,7 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	}
 	settings := commands.PointPatch{Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry}
 	if settings != (commands.PointPatch{}) {
-		s.Points.Flush(c.ctx(), c.name(), c.param("point")) // a new filter ends the readers' leases
+		s.Points.Flush(c.ctx(), c.name(), c.param("point")) // store pending commits first: a new filter ends the readers' leases
 		err := s.Commands.AlterPoint(c.ctx(), c.actor, c.name(), c.param("point"), settings)
 		s.Points.Changed()
 		if err != nil || patch.Paused == nil {

@@ -122,11 +122,11 @@ func TestPointOfAGroup(t *testing.T) {
 	outcome := func(offset int) string {
 		return read[api.Point](s.must(200, "GET", fmt.Sprintf("%s?minOffset=%d", pointP, offset), "")).Outcome
 	}
-	transact(409, of(1, 2)) // it would skip offset 1
+	transact(409, of(1, 2)) // rejected: this commit would skip offset 1
 	transact(200, of(1, 1))
 	require.Equal(t, "committed", outcome(1), "the other partitions do not matter")
 	s.must(503, "GET", pointP+"?minOffset=2&wait=1ms", "")
-	transact(409, of(1, 2)+`,"from":1`) // it would repeat offset 1
+	transact(409, of(1, 2)+`,"from":1`) // rejected: this commit would process offset 1 twice
 
 	s.must(200, "PATCH", pointP, `{"maxAttempts":3,"parkIn":"parked","retry":{"baseDelay":"2s","maxDelay":"3s","jitter":0}}`)
 	fail := func(body string) api.PointOutcome {

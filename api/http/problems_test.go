@@ -97,7 +97,7 @@ func TestProblems(t *testing.T) {
 	require.Equal(t, 404, s.call("HEAD", "/nope", "").status)
 }
 
-// For a wrong path or body, the response contains the right one.
+// The error for a wrong path or body suggests the correct one.
 func TestHints(t *testing.T) {
 	t.Parallel()
 	s, _ := serveFake(t, fake{})

@@ -73,7 +73,7 @@ func (s *server) rebuildProjection(c *call) error {
 	})(c)
 }
 
-// turn makes a handler of a function that changes the state of a projection.
+// turn wraps a function that changes a projection's state in an HTTP handler.
 func (s *server) turn(do func(*async.Service, context.Context, string, string) (bool, error)) func(*call) error {
 	return func(c *call) error {
 		var none struct{}

@@ -185,7 +185,8 @@ func unpackEach[T any](c *call, data []byte, convert func(*T) (commands.Message,
 	})
 }
 
-// chargeEvery is how many messages are charged to the budget at once. Smaller requests pay for their bytes only.
+// chargeEvery is the number of messages whose overhead is charged to the memory budget at once. Requests with fewer are
+// charged only for their bytes.
 const chargeEvery = 64
 
 // admit checks that the request may have one more message.

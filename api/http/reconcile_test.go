@@ -9,7 +9,8 @@ import (
 	"leat/api"
 )
 
-// A channel that the user may not read is followed, and the response tells neither its name nor the state of its messages.
+// Reconciliation follows causes through a channel that the user may not read, but reveals neither its name nor the
+// state of its messages.
 func TestReconcileThroughAForeignChannel(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)

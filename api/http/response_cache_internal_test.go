@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// With max-stale, a response is served for 50 times as long as it took.
+// With max-stale, a response is served from the cache for 50 times as long as it took to compute.
 func TestCostlyResponsesStayLonger(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

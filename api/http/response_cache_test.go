@@ -49,7 +49,8 @@ func TestResponseCache(t *testing.T) {
 	admin.declare("shop.late", `{}`)
 	admin.must(http.StatusOK, http.MethodGet, "/v1/channels/shop.late", "", young)
 
-	// Equal requests at the same time run once: otherwise the ages of the oldest message would differ.
+	// Concurrent identical requests share one execution. Separate executions would report different ages for this
+	// message.
 	admin.publish("shop.new", `{"payload":1}`)
 	bodies := make([]string, 10)
 	var all errgroup.Group

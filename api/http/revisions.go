@@ -41,7 +41,7 @@ func (s *server) configurationHistory(c *call) error {
 	return c.respond(http.StatusOK, page)
 }
 
-// allowRevisions returns the requested kinds that the caller may see, or nil for all.
+// allowRevisions returns the requested kinds of objects whose configuration history the caller may see, or nil for all.
 func (s *server) allowRevisions(c *call, kind, channel string) ([]string, error) {
 	notAdmin, notReader := s.Access.Check(c.identity, access.Administer, ""), s.Access.Check(c.identity, access.Read, "")
 	switch {

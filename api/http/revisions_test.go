@@ -25,7 +25,8 @@ func (s site) revisions(query string) (api.RevisionPage, string) {
 	return page, b.String()
 }
 
-// edited changes each kind of object in everything, except relays, which cannot change.
+// edited is the test configuration "everything" with a change to each kind of object, except relays, which are
+// immutable.
 var edited = strings.NewReplacer("lease: 1m", "lease: 48m", "order.#}", "order.#}, enabled: false", "ttl: 1h", "ttl: 48h",
 	"/LOG", "/COPY", "role: operator", "role: auditor", "[publish, consume]", "[read]").Replace(everything)
 

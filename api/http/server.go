@@ -41,7 +41,7 @@ type Readiness interface {
 // Config holds the dependencies and settings of a server. Fields without a default are required.
 type Config struct {
 	Commands  *commands.Broker
-	Messages  Messages // default Commands
+	Messages  Messages // publishes and delivers messages; defaults to the Commands field
 	Queries   *queries.Queries
 	Points    *replication.Points
 	Views     *projections.Views
@@ -68,7 +68,7 @@ type Config struct {
 	Version     string                     // version of the broker, for the status and the document; default "dev"
 	DatabaseURL string                     // URL without the password, for the status; default: none
 	PublishBody int64                      // maximum size of a publish request; default 24 MiB, enough for 16 MiB in base64
-	Publishing  int64                      // size of the default Budget; default 96 MiB
+	Publishing  int64                      // memory for request bodies if Budget is nil; default 96 MiB
 	Budget      *budget.Pool               // memory budget for request bodies, shared with other transports; default: a private pool
 }
 

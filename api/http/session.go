@@ -99,7 +99,7 @@ func (s *server) makeTicket(c *call) error {
 	}
 	login := c.identity.Login()
 	if session := c.identity.Session(commands.NewSecret()); login == "" && session.Claims != nil {
-		// A ticket cannot carry OIDC claims, so it refers to a session that does.
+		// A ticket (a single-use credential) cannot carry OIDC claims, so create a session that holds them for it.
 		if _, err := s.Commands.BeginSession(c.ctx(), c.actor, session); err != nil {
 			return err
 		}

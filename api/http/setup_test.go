@@ -35,10 +35,10 @@ type site struct {
 	pool  *pgxpool.Pool // nil without a database
 	url   string
 	as    header // credentials of all requests
-	close func() // for a site without a broker: waits for in-flight requests
+	close func() // without a real broker: closes the server, waiting for in-flight requests
 	stop  func() // stops the broker
 
-	runTask func(name string) // see servertest.Broker.RunTask
+	runTask func(name string) // runs a periodic task once; see servertest.Broker.RunTask
 }
 
 func setup(t testing.TB) site {
@@ -167,7 +167,7 @@ func receipts(deliveries ...api.Delivery) string {
 func (s site) events() (n int) {
 	s.t.Helper()
 	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), `
-		select count(*) from leat.events e -- excluding events that background tasks may append at any time, even in an aged log
+		select count(*) from leat.events e -- skips background events, also those of the channels that simulate an old log
 		where e.kind::text !~ '^(log|projection)\.' and not exists (select from leat.channels c where c.id = e.channel_id and c.name ~ '^aged')`).Scan(&n))
 	return n
 }

@@ -34,7 +34,7 @@ func setupSingleSignOn(t *testing.T) (admin site, issuer *issuertest.Issuer) {
 	return admin, issuer
 }
 
-// with returns a site whose requests have a token of the issuer.
+// with returns a test client that authenticates with an OIDC token.
 func (s site) with(token string) site {
 	s.as = bearer(token)
 	return s
@@ -64,11 +64,11 @@ func TestSingleSignOnRights(t *testing.T) {
 	require.Len(t, events, 1)
 	require.Equal(t, "oidc:system:serviceaccount:shop:web/web-1", events[0].Actor)
 
-	// The refusal of a person without such a claim names the claims that the token has.
+	// If no claim of a token maps to a user, the 403 response lists the token's claims.
 	p := admin.with(issuer.Token(claims{"groups": []string{"/platform"}})).must(403, "GET", "/v1/session", "").problem()
 	require.Contains(t, p.Detail, "groups=/platform")
 
-	// Changes of users count at once, and for connections, too.
+	// Changes to users take effect immediately, even on open connections.
 	conn := both.connect("/v1/queues/orders.new/consume", http.Header{"Authorization": {both.as["Authorization"]}})
 	readFrame[api.ConsumingFrame](t, conn)
 	admin.must(200, "PATCH", "/v1/users/billing", `{"claims":["groups=finance"]}`)

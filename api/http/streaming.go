@@ -138,7 +138,7 @@ func (w *lineWriter) write(ctx context.Context, data []byte) error {
 func (w *lineWriter) put(ctx context.Context, data []byte) error {
 	timeout := w.timeout + time.Duration(len(data)/slowestReader)*time.Second
 	err := w.control.SetWriteDeadline(time.Now().Add(timeout))
-	// A shutdown also sets a deadline, which the call above may have replaced.
+	// If the response is being shut down, restore the short write deadline, which the call above may have overwritten.
 	if err == nil && ctx.Err() != nil {
 		err = w.control.SetWriteDeadline(time.Now().Add(endWithin))
 	}
@@ -237,7 +237,7 @@ type sse struct {
 	// filtered is set if the subscriber gets only some messages. Heartbeats then carry an event id too, so that a
 	// reconnecting browser resumes after the skipped messages.
 	filtered bool
-	epoch    eventstore.Position // epoch of the offsets; begin sets it
+	epoch    eventstore.Position // generation of the stream to which the offsets belong; set by begin
 }
 
 const (

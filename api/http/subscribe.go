@@ -80,7 +80,7 @@ func (s *server) subscribe(c *call) error {
 	if err != nil {
 		return err
 	}
-	if request.Point != "" { // this displaces the point's current reader
+	if request.Point != "" { // subscribing with a replication point displaces its current reader
 		if err := s.allow(c, access.Consume, request.Stream); err != nil {
 			return err
 		}
@@ -150,7 +150,7 @@ func (s *server) session(c *call, serve func(life context.Context, done func(ws.
 // clientClosed is the logged reason for a subscription that the client closed.
 const clientClosed = "client went"
 
-// maxWindow is the greatest window of a subscriber in messages.
+// maxWindow is the largest flow-control window of a subscriber, in messages.
 const maxWindow = 1_000_000
 
 // subscribeRequest reads the parameters. They are the same for WebSockets, Server-Sent Events and

@@ -44,7 +44,7 @@ func setupFake(t *testing.T, config httpapi.Config) faked {
 		require.NoError(t, handler.Shutdown(ctx))
 		server.Close()
 		http.DefaultTransport.(*http.Transport).CloseIdleConnections()
-		// A handshake that overlaps the shutdown ends its session just after it.
+		// Poll, because a WebSocket handshake that races with the shutdown closes its subscription slightly later.
 		require.Eventually(t, func() bool { return stream.Subscribers() == 0 }, timeout, time.Millisecond, "all subscriptions are closed")
 	})
 	return faked{site{t: t, url: server.URL, close: server.Close}, stream, handler}

@@ -132,7 +132,7 @@ func (s *server) cancelsOf(c *call, body transactionBody) (requests []commands.C
 }
 
 func (s *server) publishesOf(c *call, body transactionBody) (requests []commands.PublishRequest, err error) {
-	var all publishBody // the parts share the limits of one publish
+	var all publishBody // all publishes of a transaction share the limits of one publish request
 	for i, part := range body.Publish {
 		if err := s.allow(c, access.Publish, part.Channel); err != nil {
 			return nil, err

@@ -67,7 +67,8 @@ func TestTransactionKeepsItsOrderAcrossLinks(t *testing.T) {
 	require.Equal(t, "1..2 1=1 2=2 next 0", s.key("a"))
 }
 
-// A member of a group cannot commit past an earlier transaction, and only stored messages count against the rate.
+// A group member's transaction cannot commit an offset ahead of its earlier, unfinished transaction. Only stored
+// messages count against the publish rate limit.
 func TestTransactionsOfALeaseKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

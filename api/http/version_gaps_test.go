@@ -10,7 +10,7 @@ import (
 	"leat/api"
 )
 
-// gaps describes the gaps of a page of a key of the stream s.
+// gaps reads a page of a routing key's messages in the stream "s", and formats its missing versions.
 func (s site) gaps(path string) string {
 	s.t.Helper()
 	return fmt.Sprint(read[api.KeyPage](s.must(200, "GET", "/v1/streams/s/keys/"+path, "")).Gaps)
@@ -90,7 +90,7 @@ func TestErasedKeyNeverGetsAVersionAgain(t *testing.T) {
 	s.publish("in", `{"routingKey":"ann","payload":"copy"}`)
 	require.Equal(t, `1..10 10="copy" next 0`, s.key("ann"))
 
-	// Within one group commit, only the request that restarts the erased key may expect version 0.
+	// When appends to an erased routing key are batched into one commit, only the first may expect version 0.
 	erase()
 	require.Equal(t, "{stored,version_conflict,version_conflict,stored}", s.sql(`select (leat_core.write_messages(c.id, true, '{ann,ann,ann,ann}', '{1,2,3,4}',
 		requests => '{1,2,3,4}', expected => '{0,1,0,12}')).statuses from leat.channels c where c.name = 's'`))

@@ -69,7 +69,7 @@ func (s *server) readKey(c *call) error {
 		wire.Messages[i] = api.StreamMessageOf(m)
 	}
 	wire.Basis, wire.SnapshotValid = page.Basis, page.SnapshotValid
-	if dedupID != "" { // after the page, so that the lookup finds every append that the page shows
+	if dedupID != "" { // look up the dedup id after reading the page, so that no append in the page is missed
 		if wire.Appended, err = s.appended(c, key, dedupID); err != nil {
 			return err
 		}
@@ -77,7 +77,8 @@ func (s *server) readKey(c *call) error {
 	return c.respond(http.StatusOK, wire)
 }
 
-// appended returns what repeating an append would return. Only a user who may publish learns where copies went.
+// appended returns the results of the earlier publish with this dedup id, as a retry would get them. Only a user who
+// may publish learns where copies were routed.
 func (s *server) appended(c *call, key, dedupID string) (results []api.Published, err error) {
 	found, err := s.Queries.Appended(c.ctx(), c.name(), key, dedupID)
 	for _, m := range found {

@@ -32,7 +32,7 @@ func (s site) raises(state, query string) {
 	require.Equal(s.t, state, raised.Code, raised.Message)
 }
 
-// key describes a page of a key of the stream s.
+// key reads a page of a routing key's messages in the stream "s", and formats it as text.
 func (s site) key(path string) string {
 	s.t.Helper()
 	page := read[api.KeyPage](s.must(200, "GET", "/v1/streams/s/keys/"+path, ""))

@@ -19,7 +19,7 @@ func (s *server) may(c *call, need access.Right, channel string) bool {
 // hideForeignMembers removes the messages that the caller may not read from a lineage. The requested message stays, so
 // that the later access check fails if it is unreadable.
 func (s *server) hideForeignMembers(c *call, family *queries.Lineage) {
-	hidden := map[eventstore.MessageID]int{} // number of removed members from the origin down to a member
+	hidden := map[eventstore.MessageID]int{} // per message: how many are hidden on its path from the original
 	var kept []queries.Member
 	for _, m := range family.Members {
 		hidden[m.ID] = hidden[m.ParentID]

@@ -30,7 +30,7 @@ func causesOf(metadata message.Metadata) ([]domain.MessageID, error) {
 }
 
 func showCauses(metadata message.Metadata, causes []domain.MessageID) {
-	delete(metadata, CausedByHeader) // an ordinary header must not pass for recorded causes
+	delete(metadata, CausedByHeader) // a user-set header of this name must not be mistaken for recorded causes
 	if len(causes) > 0 {
 		text := api.FormatCauses(causes)
 		metadata[CausedByHeader], metadata[receivedCauses] = text, text

@@ -2,5 +2,5 @@ package pubsub
 
 import "leat/api"
 
-// Part exports part.
+// Part exposes part to tests: how many messages of the batch fit into one request.
 func Part(batch []api.Message) int { return part(batch) }

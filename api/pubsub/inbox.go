@@ -54,7 +54,7 @@ func (b *Inbox) idsOf(msg *message.Message) ([]string, error) {
 		return []string{id}, err
 	}
 	if received, ok := FromContext(msg.Context()); ok && (msg.UUID == "" || msg.UUID == received.MessageID.String()) {
-		// Earlier versions record only the id of the copy.
+		// Check the delivered copy's id as well as the original's, because older releases recorded only the former.
 		return slices.Compact([]string{received.OriginMessageID.String(), received.MessageID.String()}), nil
 	}
 	if msg.UUID == "" {

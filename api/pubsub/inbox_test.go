@@ -109,7 +109,8 @@ func TestInboxIDs(t *testing.T) {
 	require.Error(t, err)
 }
 
-// With a UUID or without, as in the inboxes of the clients.
+// The inbox skips a republished message as already processed, whether or not it has a UUID, as the client libraries'
+// inboxes do.
 func TestInboxPassesRepublishedMessages(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

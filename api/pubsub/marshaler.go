@@ -80,7 +80,7 @@ func (m DefaultMarshaler) content(out *api.Message, payload []byte) {
 // Unmarshal returns the Watermill message.
 func (DefaultMarshaler) Unmarshal(received Received) (*message.Message, error) {
 	msg := message.NewMessage(received.MessageID.String(), received.Bytes())
-	defer showCauses(msg.Metadata, received.CausedBy) // last, because a header may have the same name
+	defer showCauses(msg.Metadata, received.CausedBy) // deferred, so that the causes override a header of the same name
 	if len(received.Headers) == 0 {
 		return msg, nil
 	}

@@ -16,7 +16,8 @@ import (
 // string. Other clients find a readable version of each value under its own name.
 const bytesHeader = "_watermill_metadata_bytes"
 
-// The metadata that Watermill's own parts add. Importing their packages would give all users their dependencies.
+// Metadata keys that Watermill's components set. They are copied here, because importing those packages would add their
+// dependencies for all users.
 const (
 	poisonedKey   = "reason_poisoned"
 	replyErrorKey = "_watermill_requestreply_error"
@@ -25,7 +26,7 @@ const (
 
 const (
 	maxHeaders   = 31 << 10 // the broker takes 32 KiB, and may add its trace context
-	maxErrorText = 2 << 10  // handler errors are truncated to this size, which fits even if fully escaped in both headers
+	maxErrorText = 2 << 10  // limit for a handler's error text; fits the headers even if escaped and stored twice
 )
 
 // headersOf shortens a handler's error if the headers are too large with it. Otherwise the broker would refuse a poisoned
@@ -93,7 +94,8 @@ func restoreBytes(metadata message.Metadata) {
 	}
 }
 
-// dedupID is the UUID. PoisonQueue and the requeuer publish a UUID again with other metadata, which is no duplicate.
+// dedupID returns the message's UUID, or a hash of its headers if PoisonQueue or the requeuer is republishing it. They
+// reuse the UUID with new metadata, which must not count as a duplicate.
 func dedupID(msg *message.Message, headers json.RawMessage) string {
 	if msg.UUID == "" || !poisoned(msg) && msg.Metadata[requeuedKey] == "" {
 		return msg.UUID

@@ -89,7 +89,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	if err != nil {
 		return fmt.Errorf("publish to %s: %w", topic, err)
 	}
-	ctx := client.WithCauses(publishContext(messages[0].Context())) // marshal has set the causes of each message
+	ctx := client.WithCauses(publishContext(messages[0].Context())) // clear the context's causes: each message already has its own
 	if len(batch) == 1 {
 		err = p.declaring(ctx, topic, func() error {
 			_, err := gatherer.Publish(ctx, batch[0])
@@ -140,7 +140,7 @@ func (p *Publisher) marshal(topic string, messages []*message.Message) ([]api.Me
 		if p.config.AutoCause && batch[i].CausedBy == nil {
 			batch[i].CausedBy = p.leat.Causes(msg.Context())
 		}
-		if p.config.Topics.Kind == Streams && poisoned(msg) { // a stream would refuse the delay of DelayOnError
+		if p.config.Topics.Kind == Streams && poisoned(msg) { // drop the delay that DelayOnError set: streams reject delays
 			batch[i].Delay, batch[i].DeliverAt = 0, nil
 		}
 	}

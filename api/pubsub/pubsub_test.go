@@ -87,7 +87,7 @@ func TestPublishInOrder(t *testing.T) {
 	require.Equal(t, 1, pubsub.Part([]api.Message{{PayloadBase64: make([]byte, 20<<20)}}), "the server refuses it")
 }
 
-// Other clients publish without Watermill.
+// A Watermill subscriber can read messages that were published without Watermill.
 func TestForeignMessages(t *testing.T) {
 	t.Parallel()
 	leat := setup(t)
@@ -311,7 +311,7 @@ func TestGroupsOfExchanges(t *testing.T) {
 	require.Equal(t, "eu.2", next(t, all).UUID)
 }
 
-// The members of a group share a stream, and replace each other.
+// The members of a consumer group share a stream's messages, and take over when one leaves.
 func TestGroupsOfStreams(t *testing.T) {
 	t.Parallel()
 	leat := setup(t)

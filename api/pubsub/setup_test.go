@@ -52,7 +52,7 @@ type broker struct {
 
 func newBroker(t testing.TB, pool *pgxpool.Pool) *broker {
 	t.Helper()
-	servertest.Periodic(t) // a nacked message is redelivered after a delay
+	servertest.Periodic(t) // run background tasks, which the delayed redelivery of nacked messages needs
 	b := &broker{t: t, database: dbtest.URL(pool)}
 	b.url = b.start(servertest.Listen(t))
 	return b

@@ -55,7 +55,8 @@ func eventually(t *testing.T, pool *pgxpool.Pool, condition string) {
 	}, time.Minute, 20*time.Millisecond, condition)
 }
 
-// Neither requests nor background tasks open a partition that has nothing for them: they would wait for its lock.
+// Neither requests nor background tasks touch old log partitions that they do not need. The test locks one, so any
+// access to it would block.
 func TestBrokerLeavesOldPartitionsAlone(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -33,7 +33,8 @@ func (c *Config) checkArchive() (err error) {
 	return nil
 }
 
-// prepareArchive tells the database which archive retention has to wait for. Without a setting, that stays as it is.
+// prepareArchive records in the database which archive must have events before retention drops them. If Config.Archive
+// is unset, the recorded archive is kept.
 func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	if config.unarchive {
 		erasures, err := archive.Unfollow(ctx, b.pool)
@@ -45,7 +46,7 @@ func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	if config.Archive == "" {
 		return nil
 	}
-	reader := queries.New(b.pool) // a replica may lack the seal that a run has just made
+	reader := queries.New(b.pool) // use the primary: a replica may lack the seal (log digest) that the archiver just made
 	before, err := reader.Archive(ctx)
 	if err != nil {
 		return err
@@ -78,7 +79,7 @@ type archiver struct {
 	ranAt time.Time
 	last  queries.Archive // state at the previous poll
 
-	// A run after a failed one lists the whole archive, so failures back off.
+	// failure is the error of the last archiver run. Retries back off, because each has to list the whole archive.
 	failure error
 	pause   time.Duration
 	retryAt time.Time
@@ -110,7 +111,7 @@ func (a *archiver) run(ctx context.Context) error {
 	if !due {
 		a.failure, a.pause = nil, 0
 	} else if a.failure == nil || !time.Now().Before(a.retryAt) {
-		if err := a.store.NoticeRestore(ctx, false); err != nil { // a restored copy must be detected first
+		if err := a.store.NoticeRestore(ctx, false); err != nil { // before archiving, detect whether this database is a restored copy
 			return err
 		}
 		if a.failure, a.ranAt = ofArchive(a.follower.Run(ctx)), time.Now(); a.failure != nil {

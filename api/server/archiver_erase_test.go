@@ -18,7 +18,8 @@ import (
 	"leat/queries"
 )
 
-// An order and its invoice are only in the archive, and the invoice's mail waits in a queue.
+// Erasing an order also erases the messages that it caused. The order and its invoice exist only in the archive, and
+// the invoice's mail still waits in a queue.
 func TestArchiverErasesEffects(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewYoung(t)
@@ -75,7 +76,8 @@ func TestArchiverErasesEffects(t *testing.T) {
 	_, err = archive.Verify(ctx, archive.VerifyConfig{Dir: dir})
 	require.NoError(t, err)
 
-	// The causes of the invoice were sealed together with its dedup id, and stay provable.
+	// The erased invoice's causes can still be proved, although the log's hash covers them together with its erased
+	// dedup id.
 	m, err = b.queries.Message(ctx, invoice)
 	require.NoError(t, err)
 	require.Empty(t, m.Payload)

@@ -72,7 +72,7 @@ type modelMessage struct {
 	id, copied           eventstore.MessageID
 	cause                *modelMessage
 	key, body, dedup, of string
-	erased, pending      bool // the latter until the erasure has reached the archive
+	erased, pending      bool // pending: erased from the log, but not yet from the archive
 }
 
 func (m *archiveModel) pickLive() *modelMessage {
@@ -111,7 +111,7 @@ func (m *archiveModel) publish() {
 func (m *archiveModel) ack() {
 	queues := []string{"{q,copies}", "{q,copies}", "{q}", "{copies}"}[m.random.IntN(4)]
 	m.Log("ack", queues)
-	m.exec(`select leat.nack('copies', array[receipt], 'discard', reason => p::text) from leat.poll('copies', 1) p`) // it quotes the message
+	m.exec(`select leat.nack('copies', array[receipt], 'discard', reason => p::text) from leat.poll('copies', 1) p`) // the reason quotes data that erasure must remove
 	for range 3 {
 		m.exec(`select leat.ack(q, array(select receipt from leat.poll(q, 10))) from unnest('` + queues + `'::text[]) q`)
 	}
@@ -165,7 +165,7 @@ func (m *archiveModel) erase() {
 	m.Logf("erase %d: ids %v, headers %s, by key %t, with effects %t", chosen.id, request.IDs, request.Headers, request.RoutingKey != nil, request.WithEffects)
 	var erased []*modelMessage
 	selected := map[*modelMessage]bool{}
-	for _, x := range m.messages { // causes come first
+	for _, x := range m.messages { // one pass is enough: a message precedes those that it caused
 		selected[x] = x == chosen || request.RoutingKey != nil && x.key == chosen.key && !x.erased || request.WithEffects && selected[x.cause]
 		if selected[x] && !x.erased {
 			erased = append(erased, x)
@@ -179,7 +179,7 @@ func (m *archiveModel) erase() {
 	}
 	if _, err := m.commands.Erase(m.Context(), request); err != nil {
 		require.NotEmpty(m, m.backups, err)
-		require.ErrorContains(m, err, "The archive cannot be read") // and so it must have changed nothing
+		require.ErrorContains(m, err, "The archive cannot be read") // a rejected erasure must have changed nothing
 		return
 	}
 	for _, x := range erased {
@@ -199,7 +199,8 @@ func (m *archiveModel) requestFor(chosen *modelMessage) commands.EraseRequest {
 		request.Headers = fmt.Appendf(nil, `{"of": %q}`, chosen.of)
 	default:
 		request.RoutingKey = &chosen.key
-		// The key selects an erased message as long as a file has it, so the model could not tell whether its effects go.
+		// A routing key still matches an erased message until its archive file is rewritten. The model cannot predict
+		// whether the messages that it caused would be erased, so do not ask for that.
 		if slices.ContainsFunc(m.messages, func(x *modelMessage) bool { return x.pending && x.key == chosen.key }) {
 			request.WithEffects = false
 		}
@@ -207,7 +208,7 @@ func (m *archiveModel) requestFor(chosen *modelMessage) commands.EraseRequest {
 	return request
 }
 
-// dryRun returns how many messages a request would erase in both tiers.
+// dryRun returns how many messages a request would erase from the log and the archive.
 func (m *archiveModel) dryRun(r commands.EraseRequest) int {
 	plan, _, err := m.queries.PlanErasure(m.Context(), archive.Selection{MessageIDs: r.IDs, RoutingKey: r.RoutingKey, Headers: r.Headers, WithEffects: r.WithEffects})
 	require.NoError(m, err)
@@ -220,7 +221,7 @@ func (m *archiveModel) dryRun(r commands.EraseRequest) int {
 	return int(counted.Messages + counted.Archived)
 }
 
-// overlap erases during a run.
+// overlap erases messages in the middle of an archiver run.
 func (m *archiveModel) overlap() { m.ran(m.archiveFrom(&interrupted{m.source(), m.erase})) }
 
 // listed returns the files of the manifest, whether or not they exist.
@@ -294,13 +295,13 @@ func (m *archiveModel) kill() {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_ = follower.Run(m.Context()) // the next run has to cope with any outcome
+		_ = follower.Run(m.Context()) // ignore the error: the next archiver run must recover from any outcome
 	}()
 	<-ended
 	m.start(m.pool, m.dir)
 }
 
-// settle puts the backups back, and lets the archiver find and finish everything else.
+// settle restores damaged archive files from their backups, and lets the archiver finish all remaining work.
 func (m *archiveModel) settle() {
 	m.Log("settle")
 	for _, f := range m.listed() {
@@ -329,16 +330,17 @@ func (m *archiveModel) restore() {
 	require.ErrorContains(m, original.Run(m.Context()), "another log")
 	require.Equal(m, before, m.files())
 
-	// The log has the events again that its original had dropped, so it can repair their files.
+	// The restored log again has the events that retention had dropped, so the broker can repair even the oldest
+	// archive file.
 	first := m.listed()[0].Name
 	m.flipBit(filepath.Join(m.dir, first))
 	m.backups[first] = nil
 }
 
 func (m *archiveModel) compare() {
-	m.index() // it removes the hashes of what retention has dropped
+	m.index() // updating the index removes the hashes of events that retention has dropped
 	m.project()
-	text := m.archived() // its verification also compares the indexes with the files
+	text := m.archived() // also verifies that the archive's indexes match its files
 	for name := range m.files() {
 		listed := slices.ContainsFunc(m.listed(), func(f archive.File) bool { return strings.HasPrefix(name, f.Name) })
 		require.True(m, listed || name == "lock" || name == "manifest.json", "%s is left over", name)

@@ -17,7 +17,8 @@ import (
 	"leat/queries"
 )
 
-// interrupted is a source that calls a function before its first seal. The run has read the pending erasures by then.
+// interrupted is an archive source that runs a callback before its first Seal call, when the archiver has already read
+// the pending erasures.
 type interrupted struct {
 	logSource
 	by func()
@@ -31,7 +32,7 @@ func (s *interrupted) Seal(ctx context.Context) (eventstore.Position, error) {
 	return s.logSource.Seal(ctx)
 }
 
-// forgetful is a source that cannot note a rewritten file.
+// forgetful is an archive source that fails to record that a file was rewritten.
 type forgetful struct{ logSource }
 
 func (s forgetful) Note(ctx context.Context, r eventstore.ArchivedRange) error {
@@ -70,7 +71,7 @@ func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
 		require.NotContains(t, s.archived(), name)
 	}
 
-	// The last step of a rewrite fails, which may leave the old file behind.
+	// Case: the last step of rewriting an archive file fails, which may leave the unerased file behind.
 	s.add("Ada")
 	s.endPartition()
 	require.NoError(t, s.archive())
@@ -79,7 +80,7 @@ func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
 	require.ErrorContains(t, s.archiveFrom(forgetful{s.source()}), "the rewrite has failed")
 	finish("Ada")
 
-	// An open transaction hides the log's erasure from the archiver.
+	// Case: an open transaction keeps the archiver from seeing the erasure's event in the log.
 	s.exec(`select leat_core.declare_channel('other', 'queue', 'fifo', '{}', 'test')`)
 	_, err := s.commands.OpenCircuit(t.Context(), commands.CircuitRequest{Queue: "q", RoutingKey: "Bob"})
 	require.NoError(t, err)
@@ -95,7 +96,7 @@ func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
 	require.NoError(t, tx.Commit(t.Context()))
 	finish("Bob")
 
-	// The archiver takes a slow erasure for an interrupted one.
+	// Case: the archiver mistakes a slow erasure for an interrupted one, and deletes its pending record.
 	s.add("Cem")
 	s.mustErase(commands.EraseRequest{RoutingKey: new("Cem"), Progress: func(e commands.Erasure) {
 		if !e.Finished() {
@@ -104,7 +105,7 @@ func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
 	}})
 	finish("Cem")
 
-	// A killed leat archive has left a file, and the broker has archived a longer range since.
+	// Case: a killed "leat archive" command left a stray file, and the broker has since archived a longer range.
 	s.add("Dan")
 	m, err := archive.Open(s.dir)
 	require.NoError(t, err)
@@ -116,7 +117,8 @@ func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
 	require.NoFileExists(t, left)
 }
 
-// The run applies what the log has erased, so the next one no longer finds the messages by their keys.
+// An erasure that overlaps an archiver run must still complete. That run applies the log's part of the erasure, so the
+// next run can no longer find those messages by routing key.
 func TestErasureDuringARun(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
@@ -128,7 +130,7 @@ func TestErasureDuringARun(t *testing.T) {
 	require.NoError(t, s.archive())
 	require.Positive(t, s.drop())
 
-	logOnly := queries.New(s.pool) // of a broker without --archive
+	logOnly := queries.New(s.pool) // queries that cannot read the archive, as on a broker without --archive
 	_, unread, err := logOnly.PlanErasure(t.Context(), archive.Selection{RoutingKey: new("Ada")})
 	require.NoError(t, err)
 	require.Equal(t, s.dir, unread)

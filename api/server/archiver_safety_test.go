@@ -138,7 +138,7 @@ func (s *tiers) files() map[string]string {
 	return all
 }
 
-// scrub runs a whole pass of the background check.
+// scrub runs one full pass of the archive's background integrity check.
 func (s *tiers) scrub() {
 	for range s.state().Files {
 		s.exec(`update leat.archiver set scrubbed_at = '-infinity'`)
@@ -147,7 +147,8 @@ func (s *tiers) scrub() {
 	}
 }
 
-// moveEntriesToPart gives the manifest the form that it has in a large archive, and returns the path of the part.
+// moveEntriesToPart moves the manifest's entries into a separate part file, as in a large archive, and returns that
+// file's path.
 func (s *tiers) moveEntriesToPart() string {
 	const name = "manifest-aaaaaaaaaa.json"
 	m, err := archive.Open(s.dir)
@@ -170,7 +171,8 @@ func TestDamagedArchive(t *testing.T) {
 	s.endPartition()
 	require.NoError(t, s.archive())
 
-	// Retention waits until the files have been read, and written again from the log or from memory.
+	// Retention drops nothing until the archive's files have been verified, and damaged ones rewritten from the log or
+	// from memory.
 	part := s.moveEntriesToPart()
 	require.NoError(t, s.archive())
 	s.scrub()
@@ -188,7 +190,8 @@ func TestDamagedArchive(t *testing.T) {
 	require.Positive(t, s.drop())
 	require.Regexp(t, `(?s)Ada wrote.*Bob wrote.*Cem wrote.*Dan wrote`, s.archived())
 
-	// The background check finds damage that nothing reads. It stops only the erasure that needs the file.
+	// The background integrity check finds damage in an archive file that nobody reads. The damage blocks only erasures
+	// that need that file.
 	putBack := s.save(dan)
 	s.flipBit(dan)
 	s.scrub()
@@ -235,7 +238,7 @@ func TestArchiveOwnership(t *testing.T) {
 	require.NoError(t, s.archiver.run(t.Context()))
 	require.Equal(t, s.dir, s.state().Location)
 
-	// A failover under a running broker.
+	// Simulate a database failover while the broker is running.
 	s.exec(`select leat.publish('q', '1')`)
 	require.NoError(t, s.store.NoticeRestore(t.Context(), false))
 	s.exec(`update leat.home set timeline = 0`)
@@ -243,7 +246,7 @@ func TestArchiveOwnership(t *testing.T) {
 	s.add("Bob")
 	require.Contains(t, s.archived(), "log.restored")
 
-	// A recovery to a point in time, and a restored dump.
+	// Simulate a point-in-time recovery (changed timeline) and a restored dump (changed database).
 	for _, change := range []string{"timeline = 0", "database = 1"} {
 		s.exec(`update leat.home set ` + change)
 		s.start(s.pool, s.dir)
@@ -260,7 +263,7 @@ func TestArchiveOwnership(t *testing.T) {
 		require.NotContains(t, s.archived(), "Ada")
 	}
 
-	// A copy may begin an archive of its own.
+	// A copy of the database may start its own archive in a new location.
 	s.exec(`update leat.home set cluster = 1`)
 	s.start(s.pool, dir+"-own")
 	require.NoError(t, s.archiver.run(t.Context()))
@@ -278,7 +281,8 @@ func TestArchiveFailuresAreNotTheDatabases(t *testing.T) {
 	require.True(t, eventstore.Unreachable(ofArchive(eventstore.FromPg(refused))))
 }
 
-// No broker lives through this failover, so only the server can tell that it was a standby.
+// Archiving continues after a failover that no running broker saw, so that only PostgreSQL itself can tell that it is a
+// promoted standby.
 func TestArchiveAfterFailover_System(t *testing.T) {
 	t.Parallel()
 	primary := dbtest.Cluster(t, nil)

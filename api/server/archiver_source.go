@@ -80,7 +80,7 @@ func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from events
 
 func (s logSource) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
 	spans, err := s.store.Transactions(ctx, from, to)
-	return append([][2]eventstore.Position{}, spans...), err // never nil, which would mean that the spans are unknown
+	return append([][2]eventstore.Position{}, spans...), err // never nil, which would mean that transaction boundaries are unknown
 }
 
 func (s logSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {

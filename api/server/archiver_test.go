@@ -18,7 +18,7 @@ import (
 	"leat/queries"
 )
 
-// The archiver's runs, one by one, in a directory.
+// Runs the archiver step by step against a local directory.
 func TestArchiver(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewYoung(t)
@@ -86,7 +86,8 @@ func TestArchiver(t *testing.T) {
 	_, err = archive.Verify(ctx, archive.VerifyConfig{Dir: dir})
 	require.NoError(t, err)
 
-	// Retention waits until a whole partition is archived, even if only seals and archive records remain.
+	// Retention needs a log partition to be fully archived, so the archiver finishes it even if only bookkeeping events
+	// (digests and archive records) remain.
 	execute(t, pool, `select setval('leat.position_seq', 1500); select leat_core.make_partitions(1000)`)
 	require.Zero(t, state().Lag)
 	require.NoError(t, b.archiver.run(ctx))
@@ -114,7 +115,8 @@ func TestArchiver(t *testing.T) {
 	require.Nil(t, state())
 }
 
-// Only its message.erased event keeps a broker from serving what the archive still has. So retention waits for the erasure.
+// Until an erasure reaches the archive, only its message.erased event keeps the broker from serving the archived
+// payload. So retention must keep that event until then.
 func TestRetentionWaitsForAFailingErasure(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewYoung(t)
@@ -135,7 +137,7 @@ func TestRetentionWaitsForAFailingErasure(t *testing.T) {
 	require.NoError(t, err)
 	execute(t, pool, `select setval('leat.position_seq', 1500); select leat_core.make_partitions(1000); select leat.publish('q', '"Bob"')`)
 
-	// With an unreadable first file, a run fails to erase.
+	// Make the first archive file unreadable, so that the archiver cannot apply the erasure.
 	manifest, err := archive.Open(dir)
 	require.NoError(t, err)
 	first := filepath.Join(dir, manifest.Files[0].Name)

@@ -83,7 +83,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.hub = replication.NewHub(replication.HubConfig{Pool: pool, Logger: logger, Points: b.points, Notifier: b.notifier})
 	wanted := b.hub.Reading
 	if config.Tail == TailWAL {
-		wanted = nil // the tail always reads the write-ahead log
+		wanted = nil // read the write-ahead log all the time, not only while streams have readers
 	}
 	b.tail = replication.NewTail(replication.TailConfig{
 		URL: config.DirectURL, Pool: pool, Decoder: config.Decoder, Off: config.Tail == TailNotify,
@@ -279,7 +279,7 @@ func (b *broker) prepare(ctx context.Context, config Config) error {
 	return err
 }
 
-// streams adapts the hub to api.Streams, and records subscriptions to audited streams.
+// streams adapts the subscription hub (replication.Hub) to api.Streams, and records subscriptions to audited streams.
 type streams struct {
 	hub      *replication.Hub
 	commands *commands.Broker

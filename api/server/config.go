@@ -51,8 +51,8 @@ type Config struct {
 	Archived        bool            // with Retention: keep events that are not in an archive
 	Archive         string          // directory or s3://bucket/prefix to which the log is archived continuously, or ArchiveOff; default: this broker does not archive
 	ArchiveInterval time.Duration   // maximum delay before an event is archived; default an hour
-	Seal            time.Duration   // maximum delay before an event is sealed; default: a minute with a signing key, otherwise no seals
-	NoSeal          bool            // turns the default of Seal off
+	Seal            time.Duration   // maximum delay until an event is hash-chained; default: a minute with a signing key, else never
+	NoSeal          bool            // disables the hash-chaining of the log that a signing key turns on by default
 	SigningKey      string          // file with the keys that sign checkpoints; default signing.key in Data, which a new private PostgreSQL gets
 	Idle            bool            // leave the projections to other brokers of the database
 	Durable         *bool           // has no effect: the queue views always survive a crash of PostgreSQL
@@ -61,7 +61,7 @@ type Config struct {
 	Version         string          // version in the status; default dev
 
 	file      *api.Configuration // the parsed Configuration file, or nil
-	unarchive bool               // Archive was ArchiveOff
+	unarchive bool               // continuous archiving is to be turned off (Archive was set to ArchiveOff)
 	upgraded  bool               // this start upgraded the schema, locking out older brokers
 
 	metricsListener net.Listener // listens on MetricsListen

@@ -56,7 +56,8 @@ func (b *broker) configure(ctx context.Context, config Config) error {
 			if !config.upgraded || ctx.Err() != nil {
 				return fmt.Errorf("apply the configuration %s: %w", config.Configuration, all(err))
 			}
-			// The database has changed since rehearseStart, and no earlier broker is left to serve.
+			// The configuration passed its dry run before the schema upgrade, but the database has changed since. Keep
+			// serving, because the upgrade has locked out all older brokers.
 			b.logger.Error("the configuration is refused, and the broker serves without it, because it has upgraded the database", "file", config.Configuration, "error", all(err))
 			return nil
 		}

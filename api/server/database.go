@@ -30,7 +30,7 @@ func Connect(ctx context.Context, url string) (*pgxpool.Pool, error) {
 	return pgsession.Open(ctx, url)
 }
 
-// checkDatabases checks the settings that are first used after the upgrade.
+// checkDatabases validates, up front, the database settings that are not used until after the schema upgrade.
 func (c *Config) checkDatabases() error {
 	if c.Decoder != replication.PgOutput && c.Decoder != replication.Wal2JSON {
 		return fmt.Errorf("the decoder must be %s or %s, not %q", replication.PgOutput, replication.Wal2JSON, c.Decoder)
@@ -64,7 +64,7 @@ func poolConfig(ctx context.Context, config Config, gate *restoreGate) (*pgxpool
 		return nil, err
 	}
 	if size := database.Pool.MaxConns; limit != nil {
-		if limit.Free <= size { // LISTEN needs one more connection; the WAL tail's is optional
+		if limit.Free <= size { // LISTEN needs one connection beyond the pool; the one for reading the WAL is optional
 			return nil, fmt.Errorf("a broker needs at least %d connections, and %s leaves %d: raise the limit, or use a pooler", size+1, limit.Name, limit.Free)
 		}
 		config.Logger.Warn("the connection pool is reduced to fit a limit; pool_max_conns in the URL chooses its size", "size", size, "limit", limit.Name, "free", limit.Free)

@@ -40,7 +40,7 @@ type doctor struct {
 
 	role     string // database role of the session
 	state    alerts.State
-	observed bool // whether state could be read
+	observed bool // whether the input of the alert rules could be read
 	checks   []api.Check
 }
 

@@ -8,7 +8,8 @@ import (
 	"leat/api/internal/alerts"
 )
 
-// scannedBytes is the size up to which the doctor reads all runs and dedup IDs. Its cost must not grow with the backlog.
+// scannedBytes is the combined size of the queue and dedup tables up to which the doctor scans them fully. Its cost
+// must not grow with the backlog.
 const scannedBytes = 1 << 20
 
 const backlogBytesSQL = `-- server.backlogBytes

@@ -14,7 +14,7 @@ import (
 // wanted.
 func (d *doctor) retention(ctx context.Context) {
 	if alive, err := d.views.Alive(ctx); err != nil || !alive {
-		return // the check of the views reports this
+		return // the queue views are unavailable, which another check reports
 	}
 	settings := cmp.Or(d.retained, &eventstore.Retention{Age: time.Nanosecond})
 	read := d.store.LogState
@@ -45,7 +45,8 @@ func (d *doctor) retention(ctx context.Context) {
 	d.ok("retention", "%s", strings.Join(notes, "; "))
 }
 
-// oldestPins describes all that blocks retention in complete partitions, and the five oldest other pins.
+// oldestPins describes the pins (reasons to keep events) in complete log partitions: all that block retention, and the
+// five oldest others.
 func oldestPins(partitions []eventstore.LogPartition) (notes []string) {
 	seen, others := map[string]bool{"young": true, "checkpoint": true}, 0
 	for _, p := range partitions {

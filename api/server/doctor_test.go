@@ -20,7 +20,7 @@ import (
 	"leat/queries"
 )
 
-// examined examines a database for transactions of any age.
+// examined runs the doctor's checks, treating every open transaction as old enough to report.
 func examined(t *testing.T, url string) api.Examination {
 	t.Helper()
 	pool, err := Connect(t.Context(), url)
@@ -39,7 +39,7 @@ func execute(t *testing.T, pool *pgxpool.Pool, sql string) {
 	require.NoError(t, err, sql)
 }
 
-// Some faults need a restart of the server, or another administrator.
+// The doctor reports problems whose fix needs a PostgreSQL restart or another administrator.
 func TestDoctorNeedsOthers_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{

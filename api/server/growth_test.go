@@ -33,15 +33,15 @@ func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests
 	r := startTour(t, allowed)
 	r.grow(catalog, size)
 	r.grow(backlog, size)
-	r.grow(history, 4*size-1) // the tour adds another portion
+	r.grow(history, 4*size-1) // one portion of data short, because the measured workload adds one
 	before := r.take("", nil)
-	grown := map[string][]string{} // the dimensions with which each exception was seen to grow
+	grown := map[string][]string{} // per operation whose cost may grow: the dimensions with which it did
 	for _, dimension := range []string{history, backlog, catalog} {
 		if dimension == history {
 			r.grow(history, 40*size-1)
 		} else {
 			r.grow(dimension, 10*size)
-			r.grow(history, r.portions[history]+2) // until the tasks are done with the partition that has these events
+			r.grow(history, r.portions[history]+2) // add history until background tasks finish the current log partition
 		}
 		after := r.take(dimension, before)
 		for _, c := range compare(before, after) {
@@ -92,11 +92,13 @@ func compare(before, after costs) (changes []change) {
 const (
 	blockAllowance = 40
 	lockAllowance  = 8
-	// However long the log is, up to 20 spans of the key index wait to be merged. A search probes each, with a few terms.
+	// keyIndexAllowance is the extra blocks that a search of the key index may read. However long the log is, up to 20
+	// index segments await merging, and a search probes each with a few terms.
 	keyIndexAllowance = 20 * 8
 )
 
-// share returns how much of the tolerated increase a step has used. Above 1, it grows.
+// share returns the fraction of the tolerated cost increase that a step has used. Above 1, its cost counts as growing
+// with the database.
 func (c change) share() float64 {
 	tolerated := c.small.total() + blockAllowance
 	for r := range c.large.blocks {
@@ -114,7 +116,8 @@ func (c change) String() string {
 	return fmt.Sprintf("%.2f of the limit in %s %s\n\tfrom %v\n\tto   %v", c.share(), c.step.line, c.step.statement, c.small, c.large)
 }
 
-// exceptions reads the table of what still grows. It returns the dimensions in bold type, by operation.
+// exceptions parses the documentation's table of operations whose cost may grow with the database. It returns each
+// operation's dimensions of growth, which are in bold there.
 func exceptions(t *testing.T) map[string][]string {
 	t.Helper()
 	_, section, _ := strings.Cut(readFile(t, "../../docs/operations/performance.md"), "\n## What still grows\n")
@@ -129,7 +132,8 @@ func exceptions(t *testing.T) map[string][]string {
 	return allowed
 }
 
-// A new route needs a step in the tour. The tour itself checks the same for background tasks.
+// Every route needs a step in testdata/tour.txt, the workload of the cost growth test. That test itself checks that
+// every background task has one.
 func TestTourTakesEveryRoute(t *testing.T) {
 	t.Parallel()
 	var document struct {

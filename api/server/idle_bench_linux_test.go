@@ -63,7 +63,7 @@ func BenchmarkIdle(b *testing.B) {
 			and (select sum(consumers) from leat.queue_uses) = $2`, groups*partitions, queues).Scan(&all) == nil && all
 	}
 	require.Eventually(b, connected, 3*time.Minute, time.Second)
-	<-time.After(30 * time.Second) // new sessions plan their statements, and autovacuum visits the new rows
+	<-time.After(30 * time.Second) // warm-up: let new sessions plan their statements, and autovacuum visit the new rows
 
 	began, broker := time.Now(), ownCPU(b)
 	before, wal := serverUse(b, pool)

@@ -29,8 +29,8 @@ func (b *broker) maintenance(config Config) []task {
 			_, err := b.views.Checkpoint(ctx)
 			return err
 		}},
-		// Equal work and pause times leave half of the time to other work while snapshots are backfilled for an old
-		// log.
+		// Work for up to 5 s, then pause for 5 s, so that backfilling snapshots for an old log takes at most half of
+		// the time.
 		{"snapshots", 5 * time.Second, func(ctx context.Context) error { return b.views.Snapshot(ctx, 5*time.Second) }},
 		{"key index", time.Second, b.views.IndexKeys},
 		{"sizes", time.Minute, b.views.MendSizes},
@@ -49,7 +49,7 @@ func (b *broker) maintenance(config Config) []task {
 	if config.Retention > 0 {
 		tasks = append(tasks, task{"retention", time.Minute, func(ctx context.Context) error {
 			var sealing error
-			if config.Seal > 0 { // seal first, because retention does not drop an unsealed partition
+			if config.Seal > 0 { // seal (hash-chain) the log first: retention does not drop an unsealed partition
 				sealing = b.store.SealAll(ctx, config.Seal)
 			}
 			_, err := b.retention.Drop(ctx)

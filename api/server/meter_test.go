@@ -55,10 +55,11 @@ func (c cost) String() string {
 	return strings.Join(parts, "; ")
 }
 
-// step is a line of the tour, or one statement of a step whose number of statements depends on timing.
+// step is the unit whose cost is measured: a line of testdata/tour.txt, or a single SQL statement if the line's number
+// of statements depends on timing.
 type step struct {
 	line      string
-	exception string // its row among the exceptions in scaling.md, if any
+	exception string // the row of docs/operations/performance.md that lets this step's cost grow, if any
 	timed     bool   // timing-dependent, so each statement is judged separately
 	statement string // set for a timing-dependent step
 }
@@ -80,7 +81,7 @@ type meter struct {
 	scope     rehearsalScope
 	rehearsed map[rehearsal]bool
 	costs     costs
-	paused    chan struct{} // closed when the loops may resume; nil while they run
+	paused    chan struct{} // closed when the broker's background loops may resume; nil while they run
 	err       error
 }
 
@@ -93,7 +94,7 @@ type rehearsalScope int
 const (
 	never rehearsalScope = iota
 	oncePerTour
-	oncePerStep // in another step, a function may take another branch
+	oncePerStep // warm up plans in each step, where an SQL function may take another branch
 )
 
 type rehearsal struct {
@@ -104,7 +105,7 @@ type rehearsal struct {
 
 // session is the meter's state of one connection.
 type session struct {
-	counted   map[string]int // blocks that are accounted for; valid until the transaction ends
+	counted   map[string]int // block reads already counted in the current transaction
 	step      *step          // step of the running statement; nil if it is not measured
 	statement string
 	cost      cost
@@ -143,7 +144,7 @@ func (m *meter) resumeLoops() {
 	}
 }
 
-// TraceAcquireStart gives a paused loop no connection.
+// TraceAcquireStart blocks the broker's background loops from acquiring a connection while they are paused.
 func (m *meter) TraceAcquireStart(ctx context.Context, _ *pgxpool.Pool, _ pgxpool.TraceAcquireStartData) context.Context {
 	m.mu.Lock()
 	paused := m.paused
@@ -190,12 +191,13 @@ func (*meter) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQueryDat
 
 var (
 	statementName = regexp.MustCompile(`^-- (\w+\.\w+)\n`)
-	// These read no table, or cannot run within a transaction.
+	// unmeasured matches statements that read no table, or cannot run within a transaction.
 	unmeasured = regexp.MustCompile(`(?i)^(--.*\n)?(begin|set|vacuum|\w+ (unique )?index concurrently)\b`)
 	ending     = regexp.MustCompile(`^(commit|rollback)$`)
 )
 
-// before keeps the statement's transaction open beyond its end: only then can its locks and counters be read.
+// before arranges for a statement's transaction to stay open after the statement, so that its locks and block counters
+// can be read.
 func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQuery) {
 	if ctx.Value(inMeter{}) != nil {
 		return

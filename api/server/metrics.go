@@ -14,7 +14,7 @@ import (
 	"leat/api/internal/budget"
 )
 
-// collectors returns the metrics of the parts that the HTTP API does not know.
+// collectors returns the Prometheus collectors for the broker components that the HTTP API does not cover.
 func (b *broker) collectors(pool *pgxpool.Pool, config Config) []prometheus.Collector {
 	gauge := func(name, help string, labels prometheus.Labels, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}, value)

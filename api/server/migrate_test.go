@@ -11,7 +11,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// lines receives the written lines.
+// lines is an io.Writer that sends each written line to the channel.
 type lines chan string
 
 func (l lines) Write(p []byte) (int, error) { l <- string(p); return len(p), nil }

@@ -60,7 +60,7 @@ func benchmarkPoints(b *testing.B, commitEvery int) {
 		require.NoError(b, pool.QueryRow(ctx, `select count(*) from leat.events where kind = 'point.committed'`).Scan(&n))
 		return n
 	}
-	for range 5 * rate { // new sessions plan their statements
+	for range 5 * rate { // warm up, so that new database sessions cache their query plans
 		publish()
 	}
 

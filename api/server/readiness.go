@@ -23,17 +23,17 @@ type readiness struct {
 	views    *projections.Views
 	disk     *diskCheck
 	tail     *replication.Tail
-	required bool         // the tail must read the write-ahead log
+	required bool         // readiness fails unless the stream tail (change feed) reads the WAL
 	failure  func() error // for the private PostgreSQL: why it is down; nil for another server
 }
 
-// Ready checks the database, the queue views and the disk. It checks the tail if a setting
-// requires it.
+// Ready checks the database, the queue views and the disk. If a setting requires it, it also checks that the tail (the
+// feed of new stream messages) reads the WAL.
 func (r readiness) Ready(ctx context.Context) []api.Check {
 	checks := append(viewsReady(ctx, r.views), r.disk.Ready(ctx))
 	if r.failure != nil && !checks[0].OK {
 		if err := r.failure(); err != nil {
-			checks[0].Detail = err.Error() // for example a full disk, which a failed connection does not report
+			checks[0].Detail = err.Error() // report the root cause, such as a full disk, instead of the connection error
 		}
 	}
 	if r.required {

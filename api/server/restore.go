@@ -41,7 +41,8 @@ func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (re
 		}
 		var admin string
 		result, err = restore.Run(ctx, pool, func(ctx context.Context) (err error) {
-			// A rebuild warns of every read model that differs from the log, and here all do.
+			// Discard the rebuild's log output: it warns about every read model that differs from the event log, and
+			// after a restore they all do.
 			if _, err = projections.New(pool, slog.New(slog.DiscardHandler)).Rebuild(ctx, time.Hour); err == nil {
 				admin, err = admitAdmin(ctx, pool, config)
 			}
@@ -74,7 +75,8 @@ func admitAdmin(ctx context.Context, pool *pgxpool.Pool, config Config) (name st
 	return name, err
 }
 
-// writeNewToken keeps an existing file under another name: it may be the token of another broker.
+// writeNewToken writes the token to a file. It renames an existing file instead of overwriting it, because that may
+// hold another broker's token.
 func writeNewToken(file string, secret commands.Secret) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return err

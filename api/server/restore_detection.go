@@ -10,8 +10,9 @@ import (
 	"leat/eventstore"
 )
 
-// restoreGate checks each new connection for a restore before any request uses it. A restore ends all sessions,
-// so no request sees the restored database with its old epochs.
+// restoreGate checks on each new connection, before any request uses it, whether the database was restored from a
+// backup. A restore ends all sessions, so no request sees the restored database before its streams have new epochs
+// (generations of offsets).
 type restoreGate struct {
 	store atomic.Pointer[eventstore.Store] // nil until the broker has made its first check
 }

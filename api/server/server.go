@@ -62,7 +62,7 @@ func Run(ctx context.Context, config Config) error {
 		}
 		config.Listener = listener
 	}
-	defer func() { _ = config.Listener.Close() }() // after a graceful stop, it is closed already
+	defer func() { _ = config.Listener.Close() }() // ignore the error: a graceful shutdown has already closed the listener
 	if config.AMQPListener == nil && config.AMQP != "" {
 		listener, err := listen(ctx, "--amqp", config.AMQP)
 		if err != nil {
@@ -123,7 +123,7 @@ func removeStale(ctx context.Context, path string) {
 	if err == nil {
 		_ = conn.Close()
 	} else if errors.Is(err, syscall.ECONNREFUSED) {
-		_ = os.Remove(path) // if this fails, so does the listening
+		_ = os.Remove(path) // if the removal fails, listening on the socket reports the error
 	}
 }
 
@@ -134,7 +134,7 @@ func (c *Config) scheme() string {
 	return "http"
 }
 
-// isClosed reports whether other machines can reach the broker, so that it needs credentials.
+// isClosed reports whether the broker must require credentials, which is the case if other machines can reach it.
 func (c *Config) isClosed() bool {
 	return !isLocal(c.Listener.Addr()) || c.AMQPListener != nil && !isLocal(c.AMQPListener.Addr())
 }

@@ -16,7 +16,8 @@ import (
 	"leat/queries"
 )
 
-// Set-ups that PostgreSQL's manual describes. The subtests share a server, and run in order.
+// The broker works with database setups that PostgreSQL's manual describes. The subtests share a server, and run in
+// order.
 func TestDatabaseSetups_System(t *testing.T) {
 	t.Parallel()
 	url := dbtest.Cluster(t, map[string]string{"max_prepared_transactions": "2"}).URL()

@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-const defaultSeal = time.Minute // sealing interval if there is a signing key
+const defaultSeal = time.Minute // how often new events are hashed and signed, if there is a signing key
 
 // isNewInstallation reports whether a data folder has no database yet.
 func isNewInstallation(data string) bool {
@@ -43,7 +43,8 @@ func (c *Config) useKeyOf(data string, create bool) error {
 	return c.checkKey()
 }
 
-// checkKey reads the signing key, if there is one, and then turns sealing on by default.
+// checkKey reads the signing key, if there is one. With a key, sealing (periodic hashing and signing of the log) is on
+// by default.
 func (c *Config) checkKey() error {
 	if c.SigningKey == "" {
 		return nil

@@ -16,7 +16,7 @@ type frozenSessions struct {
 	logger *slog.Logger
 	after  time.Duration
 
-	since map[stalledStatement]time.Time // when each was first seen, if it was seen at every check since
+	since map[stalledStatement]time.Time // when each statement was first seen stalled; reset if a check misses it
 }
 
 type stalledStatement struct {

@@ -40,7 +40,8 @@ func startStep(ctx context.Context, config Config, name string, run func() error
 	return run()
 }
 
-// Waiters poll for the migration lock, so they are not in its queue. Its key is "leat.mig" in ASCII.
+// startObstacleSQL finds the session that blocks a broker's startup. Brokers poll for the migration lock, so PostgreSQL
+// does not list them as waiting for it. The lock's key is "leat.mig" in ASCII.
 const startObstacleSQL = `-- server.startObstacle
 select b.pid, coalesce(h.usename, ''), coalesce(h.application_name, ''), coalesce(h.state, ''), h.xact_start
 from pg_catalog.pg_stat_activity w

@@ -5,7 +5,7 @@ import (
 	"leat/replication"
 )
 
-// tailOf describes the tail for the API.
+// tailOf converts the state of the tail (the feed of new stream messages) to its API type.
 func tailOf(s replication.State, walEnd uint64) api.Tail {
 	tail := api.Tail{
 		Mode:       string(s.Mode),

@@ -110,7 +110,8 @@ type exportLog struct {
 	task supervise.Task
 }
 
-// note returns no error, because OpenTelemetry would write it to standard error.
+// note records the outcome of an export for logging. It always returns nil, because OpenTelemetry would write an error
+// to stderr.
 func (l *exportLog) note(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return nil // shutting down; a final export follows

@@ -53,7 +53,7 @@ func (e otelEnv) exporters(signal string, more ...string) []string {
 	case list == nil && hasEndpoint(signal):
 		return []string{"otlp"}
 	default:
-		return slices.DeleteFunc(list, func(name string) bool { return name == "prometheus" }) // /metrics is always served
+		return slices.DeleteFunc(list, func(name string) bool { return name == "prometheus" }) // "prometheus" needs no exporter, because /metrics is always served
 	}
 }
 
@@ -96,7 +96,8 @@ func (e otelEnv) metricExporter(ctx context.Context, name string) (metric.Export
 	}
 }
 
-// propagator leaves out baggage: the broker does not use it, and it would be stored with every message.
+// propagator returns the trace context propagator. It leaves out baggage, which the broker does not use and would store
+// with every message.
 func (e otelEnv) propagator() (propagation.TextMapPropagator, error) {
 	names := e.values("OTEL_PROPAGATORS", "tracecontext", "baggage", "b3", "b3multi", "jaeger", "xray", "ottrace", "none")
 	if names == nil {
@@ -116,7 +117,7 @@ func (e otelEnv) diagnose() {
 	e.values("OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION", "explicit_bucket_histogram")
 	e.values("OTEL_CONFIG_FILE")
 	if level := e.value("OTEL_LOG_LEVEL", "error", "warn", "info", "debug"); level != "" {
-		verbosity := map[string]int{"warn": 1, "info": 4, "debug": 8}[level] // the SDK's own scale
+		verbosity := map[string]int{"warn": 1, "info": 4, "debug": 8}[level] // verbosity levels of the OpenTelemetry SDK's logger
 		otel.SetLogger(funcr.New(func(_, text string) { e.logger.Info("OpenTelemetry SDK", "detail", text) }, funcr.Options{Verbosity: verbosity}))
 	}
 }

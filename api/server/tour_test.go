@@ -37,7 +37,7 @@ import (
 // tour uses every feature of a broker, as testdata/tour.txt says. It can be taken again after the database has grown.
 type tour struct {
 	*testing.T
-	allowed map[string][]string // the dimensions with which each exception may grow
+	allowed map[string][]string // per exempt operation, the kinds of data with which its cost may grow
 	meter   *meter
 	plain   *pgxpool.Pool // a pool whose statements are not metered
 	broker  *broker
@@ -47,16 +47,17 @@ type tour struct {
 	token   string // the administrator's token
 	target  string // address for mirrors, where nothing responds
 
-	portions map[string]int // portions of data added so far, by dimension
-	moments  []string       // output of the history script, one entry per portion
+	portions map[string]int // batches of test data added so far, by dimension (kind of data)
+	moments  []string       // points in time to query, one from each run of history.sql
 	round    int
 
 	headers   http.Header
 	responses []string
 }
 
-// tourClockSQL lets history.sql move the server's clock. A search by time looks a minute to both sides, so the portions
-// have to be further apart than that. PostgreSQL inlines the new function wherever it plans a call.
+// tourClockSQL lets history.sql move the database's clock. A search by time scans one extra minute on both sides, so
+// the batches of test data must be further apart than that. PostgreSQL inlines the new clock function wherever it plans
+// a call.
 const tourClockSQL = `
 create sequence public.tour_clock;
 select nextval('public.tour_clock');
@@ -64,7 +65,8 @@ create function public.real_clock() returns timestamptz language internal as 'cl
 create or replace function pg_catalog.clock_timestamp() returns timestamptz language sql as
     $$ select public.real_clock() + (pg_catalog.pg_sequence_last_value('public.tour_clock') - 1) * interval '2 minutes' $$`
 
-// Partitions usually grow with the log. The tour's are nearly empty, so it keeps them as small as they begin.
+// tourPartitionsSQL fixes log partitions at their initial size. They normally get larger as the log grows, but in this
+// test they are nearly empty.
 const tourPartitionsSQL = `create or replace function leat_core.partition_size() returns bigint language sql as 'select 8388608::bigint'`
 
 // startTour starts a broker with every option that has a task. Its server runs no autovacuum, which would change plans
@@ -124,8 +126,8 @@ func (t *tour) startBroker() {
 	require.NoError(t, b.continueIntoArchive(ctx, t.config.Archive))
 	require.NoError(t, b.prepare(ctx, t.config))
 	require.NoError(t, b.prepareAccess(ctx, t.config))
-	// Give the refresh loop its own guard. A guard holds a mutex while it refreshes, so a paused loop would otherwise
-	// block requests.
+	// Give the background loop that refreshes permissions its own access guard. A guard holds a mutex while it
+	// refreshes, so with a shared one, pausing the loop would block requests.
 	b.access = access.New(access.Config{Commands: b.commands, Queries: b.queries, Logger: t.config.Logger})
 	ended := make(chan error, 1)
 	go func() { ended <- b.run(ctx, t.config, b.maintenance(t.config)) }()
@@ -135,8 +137,8 @@ func (t *tour) startBroker() {
 	})
 }
 
-// grow adds data until the database has the given number of portions. After each portion of history, the broker catches
-// up.
+// grow adds test data of one kind (dimension) until the database has the given number of portions. After each portion
+// of log history, it lets the background tasks catch up.
 func (t *tour) grow(dimension string, portions int) {
 	for t.portions[dimension] < portions {
 		t.add(dimension)
@@ -146,7 +148,8 @@ func (t *tour) grow(dimension string, portions int) {
 	}
 }
 
-// add runs the paragraphs of a dimension's script, each in its own transaction.
+// add adds one portion of test data by running the SQL script for that kind of data (dimension), one paragraph per
+// transaction.
 func (t *tour) add(dimension string) {
 	t.portions[dimension]++
 	script := regexp.MustCompile(`\B:n\b`).ReplaceAllString(readFile(t.T, "testdata/"+dimension+".sql"), strconv.Itoa(t.portions[dimension]))
@@ -174,7 +177,7 @@ func (t *tour) setUp(sql string) (objects string) {
 	return objects
 }
 
-// catchUp runs the background tasks in the order of the tour's first steps.
+// catchUp runs the background tasks in the order in which the first steps of testdata/tour.txt list them.
 func (t *tour) catchUp() {
 	for _, line := range tourLines(t.T) {
 		switch line.verb {
@@ -303,9 +306,9 @@ func (t *tour) take(dimension string, before costs) costs {
 	return all
 }
 
-// momentsOf yields once for each run of a tour line, with the name and description of a point in time if the line
-// queries one. Once the history dimension has been measured, it skips the oldest point and the steps that grow with
-// history.
+// momentsOf yields once for each execution of a step of testdata/tour.txt. For a step that queries the past, it yields
+// a label and the point in time to query. Once growth of the log's history has been measured, it skips the oldest
+// point, and the steps whose cost may grow with that history.
 func (t *tour) momentsOf(line tourLine, dimension string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		switch done := dimension != "" && dimension != history; {
@@ -329,7 +332,7 @@ func (t *tour) measure(line tourLine, dimension string, before costs) costs {
 	}
 	measured := t.run(line, oncePerTour)
 	if changes := compare(before, measured); reads && before != nil && len(changes) > 0 && changes[0].share() > 0.25 {
-		return t.run(line, oncePerStep) // the increase may come from planning a branch that no warm-up took
+		return t.run(line, oncePerStep) // measure again with a full warm-up: the extra cost may be query planning
 	}
 	return measured
 }
@@ -410,7 +413,7 @@ func (t *tour) requestAll(method, path, body string, status int) (all string) {
 		response := t.request(method, path, pageBody, status)
 		all += response
 		var page map[string]any
-		_ = json.Unmarshal([]byte(response), &page) // anything but an object is the only page
+		_ = json.Unmarshal([]byte(response), &page) // a response that is not a JSON object has no further pages
 		for value := range maps.Values(page) {
 			items, _ := value.([]any)
 			left -= len(items)
@@ -428,7 +431,7 @@ func (t *tour) requestAll(method, path, body string, status int) (all string) {
 	}
 }
 
-// request requires a status, or success if that is 0.
+// request sends an HTTP request and requires the given status, or any success if status is 0.
 func (t *tour) request(method, path, body string, status int) string {
 	request, err := http.NewRequestWithContext(t.Context(), method, t.url()+path, strings.NewReader(body))
 	require.NoError(t, err)

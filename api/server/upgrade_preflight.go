@@ -14,8 +14,9 @@ import (
 	"leat/queries"
 )
 
-// rehearseStart tries the steps of a start that depend on the new schema, in the transaction of the upgrade. While that
-// has not committed, a refusal leaves the database to the running brokers. mismatch is the result of compareURLs.
+// rehearseStart does a trial run of the startup steps that depend on the new schema, inside the upgrade's transaction.
+// If one fails, the upgrade rolls back, and the running brokers can keep using the database. mismatch is the result of
+// compareURLs.
 func rehearseStart(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx, mismatch error) error {
 	err := cmp.Or(mismatch, rehearseFirstAdmin(ctx, config, tx))
 	if err == nil {
@@ -31,8 +32,9 @@ const destinationSQL = `-- server.destination
 select current_database() || ' ' || extract(epoch from pg_postmaster_start_time()),
        coalesce(has_schema_privilege(to_regnamespace('leat')::oid, 'usage'), false)`
 
-// compareURLs checks that the broker's pool can use the database that the direct URL upgrades. It has to run before the
-// tables are locked, when waiting brokers may occupy all sessions of a pooler.
+// compareURLs checks that --database-url gives access to the same database that is upgraded through --direct-url. It
+// must run before the upgrade locks the tables, because blocked brokers may then occupy all sessions of a connection
+// pooler.
 func compareURLs(ctx context.Context, config Config, direct *pgxpool.Pool) error {
 	if config.DatabaseURL == config.DirectURL {
 		return nil

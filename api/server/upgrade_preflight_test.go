@@ -67,7 +67,7 @@ func TestBrokerThatCannotServeDoesNotUpgrade(t *testing.T) {
 	require.NotEqual(t, "earlier", value(`select digest from leat.sql_functions`))
 	require.Equal(t, "1", value(`select count(*)::text from leat.events where kind = 'config.applied'`))
 
-	// Startup does not read the old log, even if it comes from a release that did not close partitions.
+	// Startup does not scan old log partitions, even if an earlier release left them out of leat.closed_partitions.
 	execute(t, pool, `select setval('leat.position_seq', max(high) - 1), leat_core.make_partitions() from leat.partitions;
 		delete from leat.closed_partitions`)
 	const closedSQL = `select count(*)::text from leat.closed_partitions`

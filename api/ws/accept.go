@@ -53,8 +53,8 @@ func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// checkHandshake refuses the requests that websocket.Accept would refuse, but with a
-// problem.
+// checkHandshake rejects the same requests as websocket.Accept, but with an error that becomes a regular API problem
+// response.
 func checkHandshake(r *http.Request) error {
 	refuse := func(format string, args ...any) error {
 		return eventstore.NewError(eventstore.InvalidRequest, format, args...)

@@ -21,7 +21,7 @@ func TestFramesOfAnyLength(t *testing.T) {
 		s.stream.Publish(payload)
 		require.Equal(t, payload, string(c.messages(1)[0].Payload))
 	}
-	for n := 200; n < 500; n++ { // together with the rest of the frame, around 512 bytes
+	for n := 200; n < 500; n++ { // with the frame's overhead, these sizes straddle 512 bytes
 		send(n)
 	}
 	for n := 65000; n < 66000; n += 100 {

@@ -15,7 +15,8 @@ type committer struct {
 	waiting map[eventstore.Lease][]eventstore.StreamPosition // waiting commits by lease; a lease exists while its goroutine is running
 }
 
-// maxWaiting limits the queued commits of a lease. Beyond it, a new commit replaces the last one if it covers that one.
+// maxWaiting limits the queued offset commits per lease. Beyond the limit, a new commit replaces the last queued one if
+// it makes that one redundant.
 const maxWaiting = 1000
 
 // add never blocks, because the goroutine that reads frames must also read pongs.
@@ -45,7 +46,7 @@ func covers(p, earlier eventstore.StreamPosition) bool {
 	return p.Epoch == earlier.Epoch && p.Offset >= earlier.Offset
 }
 
-// work commits until no commit waits.
+// work executes a lease's queued offset commits until none are left.
 func (c *committer) work(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease) {
 	for {
 		run := c.take(by)
@@ -59,8 +60,8 @@ func (c *committer) work(ctx context.Context, s *session, to api.Subscription, b
 	}
 }
 
-// take removes the waiting commits, up to the first one that does not include the one
-// before.
+// take dequeues the longest prefix of a lease's queued commits in which each supersedes the previous one, so that they
+// can be coalesced.
 func (c *committer) take(by eventstore.Lease) []eventstore.StreamPosition {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -36,8 +36,8 @@ type leaseless struct {
 	mu        sync.Mutex
 	named     bool              // the client sends leases itself, so no tracking is needed
 	sent      []sent            // not yet committed, in delivery order
-	dropped   int               // how many entries came before sent[0]
-	acked     int               // how many entries are acked, dropped ones included
+	dropped   int               // number of entries already removed from the front of sent
+	acked     int               // number of acked deliveries, including those removed from sent
 	committed eventstore.Offset // the highest committed offset plus one
 }
 
@@ -45,7 +45,7 @@ type leaseless struct {
 type sent struct {
 	lease  eventstore.Lease
 	offset eventstore.Offset
-	end    eventstore.Offset // another offset that an ack may use: the batch's next-1 for its last message, otherwise offset
+	end    eventstore.Offset // alias of offset in acks; for a batch's last message, the batch's next offset - 1
 }
 
 // withOptionalLeases wraps the subscription of a group member.
@@ -155,8 +155,8 @@ func (l *leaseless) names(by eventstore.Lease) bool {
 	return l.named
 }
 
-// cover returns the last offset of each lease, from entry number from through the first entry that offset
-// identifies. A repeated offset covers nothing. The caller holds mu.
+// cover returns, per lease, the last offset that an ack or commit of offset includes. It scans the recorded deliveries
+// from index from through the first one that matches offset. A repeated offset includes nothing. The caller holds mu.
 func (l *leaseless) cover(from int, offset eventstore.Offset) (last map[eventstore.Lease]eventstore.Offset, through int, known bool) {
 	identifies := func(s sent) bool { return s.offset == offset || s.end == offset }
 	skip := min(max(from-l.dropped, 0), len(l.sent))

@@ -68,7 +68,7 @@ func TestGroupWithoutLeases(t *testing.T) {
 	}
 
 	deliver(a, 6, 0, 2, 4)
-	deliver(b, 6, 1, 3, 5) // the member took over b, and went back
+	deliver(b, 6, 1, 3, 5) // the member takes over partition b, so the offsets jump backwards
 	require.NoError(t, l.Ack(eventstore.Lease{}, 1))
 	require.Equal(t, offsetsByLease{a: 4, b: 1}, member.acked)
 	require.NoError(t, commit(2))

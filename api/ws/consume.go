@@ -47,7 +47,8 @@ type consumer struct {
 func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
 	ctx, cut := context.WithCancel(context.WithoutCancel(ctx))
 	line := func(atOnce int) *settler { return &settler{context: ctx, atOnce: atOnce} }
-	// Only acks can share a transaction.
+	// Only acks can be batched into one transaction, so 64 of them run concurrently. Other settlements run one at a
+	// time.
 	return &consumer{Consumer: opened, acks: line(64), nacks: line(1), extends: line(1), releases: line(1), cut: cut}
 }
 
@@ -114,7 +115,7 @@ var errShorterLease = eventstore.NewError(eventstore.Busy, "The policy of the qu
 
 func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revocation) {
 	if !c.flowing.Load() {
-		return // the client finds out when it extends the leases
+		return // this client learns of the revocation when it next extends its leases
 	}
 	frame := api.RevokedFrame{Type: api.FrameRevoked, Receipts: make([]string, len(r.Receipts))}
 	for i, receipt := range r.Receipts {

@@ -197,7 +197,7 @@ func TestF28ConsumerOutlastsDatabase_System(t *testing.T) {
 			require.Len(t, next.Deliveries, 1)
 			break
 		}
-		// Meanwhile, it may get further errors.
+		// Until the delivery arrives, the consumer may get further error frames.
 	}
 }
 

@@ -39,7 +39,7 @@ func TestConsume(t *testing.T) {
 	require.Equal(t, 1, p.settle("ack", "", got[0]).Settled)
 	require.Equal(t, 1, p.settle("nack", `,"action":"discard","reason":"`+strings.Repeat("x", 100_000)+`"`, got[1]).Settled)
 	require.Equal(t, 1, p.settle("release", "", got[2]).Settled)
-	again := p.expect(api.FrameDeliveries).Deliveries // as many as the window had room for at that moment
+	again := p.expect(api.FrameDeliveries).Deliveries // as many messages as the prefetch window had room for
 	require.Equal(t, all[2], string(again[0].Bytes()))
 	require.Equal(t, 1, again[0].Attempt)
 	result := p.settle("ack", "", append(again, got[0])...)
@@ -63,7 +63,7 @@ func TestFS5PrefetchOverWebSocket(t *testing.T) {
 	for i := range 10 {
 		got := p.take(1)
 		if i < 2 {
-			p.expect(api.FrameHeartbeat) // and no more messages
+			p.expect(api.FrameHeartbeat) // the next frame is a heartbeat, so no further message was delivered
 		}
 		require.Equal(t, 1, strings.Count(f.states(), "in_flight:1"))
 		p.settle("ack", "", got...)
@@ -163,7 +163,7 @@ func TestConsumeRefusals(t *testing.T) {
 	dial("/q?prefetch=65536").closed(api.CloseBadRequest, eventstore.InvalidField)
 	dial("/q?lease=1ns").closed(api.CloseBadRequest, eventstore.InvalidField)
 
-	// A queue that is deleted, and a queue that is declared again.
+	// Deleting a queue disconnects its consumer, even if the queue is declared again right away.
 	p := f.consume("/gone")
 	require.NoError(t, f.broker.DeleteChannel(t.Context(), "", "gone", true))
 	f.declare("gone", commands.Standard, commands.PolicyPatch{})

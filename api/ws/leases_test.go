@@ -26,7 +26,8 @@ func TestSilentConsumer(t *testing.T) {
 	require.Equal(t, 2, p.take(1)[0].Attempt)
 }
 
-// No connection gets shorter leases than it was told. A client that can reconnect is asked to.
+// When a queue's lease duration is reduced, a client that can reconnect is asked to do so. Other connections keep the
+// duration that was announced when they connected.
 func TestShorterLeaseOfTheQueue(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{Heartbeat: 20 * time.Millisecond})

@@ -50,7 +50,7 @@ func (p *pinger) stop(s *session) {
 // ping sends one ping, and reports whether to keep pinging.
 func (p *pinger) ping(s *session) bool {
 	if len(s.writing) > 0 {
-		return true // the blocked frame has its own time limit, and a ping would wait for it
+		return true // skip the ping: it would queue behind a blocked write, which has its own timeout
 	}
 	behind := p.busy.Swap(false)
 	p.heard.Store(false)
@@ -59,8 +59,8 @@ func (p *pinger) ping(s *session) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), max(config.Pong, config.Stuck))
 	defer cancel()
 	defer time.AfterFunc(config.Pong, func() {
-		// The client may need time to process the messages before the ping. A message that
-		// was sent at the same time may be before the ping, too.
+		// Allow more time for the pong if messages were sent before the ping, because the client processes those first.
+		// A concurrent write may also have got ahead of the ping.
 		if !behind && !p.busy.Load() && len(s.writing) == 0 {
 			cancel()
 		}

@@ -11,8 +11,9 @@ import (
 const (
 	// maxSuspects limits the size of each of the two rotating maps in suspects.
 	maxSuspects = 1 << 16
-	// aloneFrom is the attempt from which a suspected poison message is handled alone, or earlier on its last attempt.
-	// One lost connection should not cost a worker its concurrency.
+	// aloneFrom is the first delivery attempt on which a message suspected of crashing its consumer must be processed
+	// with no other handler running. If the queue allows fewer attempts, that happens on the last one. It is 3 so that
+	// a single lost connection does not make a worker process messages one at a time.
 	aloneFrom = 3
 )
 
@@ -35,7 +36,8 @@ func (s *suspects) add(receipts []eventstore.Receipt, handled bool) {
 	}
 }
 
-// mark sets Suspect and Alone of deliveries.
+// mark sets Suspect on deliveries of possible poison messages, and Alone on those that the client must process with no
+// other handler running.
 func (s *suspects) mark(deliveries []api.Delivery, maxDeliveries int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

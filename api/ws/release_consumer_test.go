@@ -15,7 +15,7 @@ import (
 	"leat/queries"
 )
 
-// The consumers are connected to one broker, and the operator uses another.
+// An operator can release hung consumers through a different broker than the one they are connected to.
 func TestHungConsumers(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

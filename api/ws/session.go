@@ -174,7 +174,8 @@ func (s *session) writeLast(frame any) {
 	}
 	select {
 	case s.writing <- struct{}{}:
-		// After the last frame, the library may close the connection when ctx ends.
+		// Passing ctx is safe here: the WebSocket library closes the connection on cancellation, but this is the last
+		// frame.
 		_ = s.conn.Write(ctx, websocket.MessageText, data)
 		<-s.writing
 	case <-ctx.Done():
@@ -222,8 +223,8 @@ func (s *session) write(ctx context.Context, frame []byte) error {
 	}
 	defer s.stuck.Stop()
 	began := time.Now()
-	// If a context ended during the write, the library would close the connection without a
-	// close code. The session ends through end instead.
+	// Write without a cancellable context: on cancellation, the WebSocket library would close the connection without a
+	// close code. Use s.end to end the session instead.
 	if err := s.conn.Write(context.Background(), websocket.MessageText, frame); err != nil {
 		return fmt.Errorf("%w: %w", errGone, err)
 	}
@@ -244,7 +245,7 @@ const slowest = 64 << 10
 // read handles frames until the connection ends.
 func (s *session) read(ctx context.Context, h handler) {
 	for {
-		// With ctx, the library would close the connection without a close code.
+		// Do not pass ctx: on cancellation, the WebSocket library would close the connection without a close code.
 		kind, frame, err := s.readFrame(context.Background())
 		if err == nil {
 			s.pings.heard.Store(true)

@@ -241,7 +241,7 @@ func TestF35HalfOpen(t *testing.T) {
 	s := setup(t, ws.Config{Ping: 100 * time.Millisecond, Pong: 2 * time.Second})
 	c := s.dialRaw("/s?point=p")
 	c.until(opText)
-	// It neither reads nor writes, and the connection stays open.
+	// The client neither reads nor writes, but leaves its connection open. The server must end the session.
 	summary := s.over(1)
 	require.Equal(t, api.CloseNoPong, summary.Close)
 	require.Zero(t, s.stream.Subscribers())

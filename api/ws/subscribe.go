@@ -26,10 +26,10 @@ type subscriber struct {
 	request eventstore.SubscribeRequest
 	begun   atomic.Pointer[begun] // nil until the session sends the subscribed frame
 	commits committer
-	leaving atomic.Int32 // running handovers
+	leaving atomic.Int32 // number of partition handovers in progress
 }
 
-// begun is a subscription with the epoch of its offsets.
+// begun is a started subscription, with the epoch (stream generation) that its offsets belong to.
 type begun struct {
 	api.Subscription
 	epoch eventstore.Position

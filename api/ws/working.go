@@ -105,7 +105,7 @@ func (c *consumer) abandon(ctx context.Context, s *session, cause error) {
 	}
 	var handled []eventstore.Receipt
 	for _, one := range busy {
-		c.Free(one.receipt) // so that Close does not release it
+		c.Free(one.receipt) // stop tracking the message, so that Close does not release its lease
 		handled = append(handled, one.receipt)
 	}
 	if !gone {

@@ -21,7 +21,8 @@ func (p *puller) work(started, finished []api.Delivery) {
 	p.settle("extend", "", started...)
 }
 
-// Only the message in a handler counts an attempt. Its last attempt runs alone.
+// When a consumer disconnects, only the message that it was processing uses up an attempt. That message's last attempt
+// is marked to run with no other handler active.
 func TestLostConsumer(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{})

@@ -71,7 +71,7 @@ func TestFollowOneMessage(t *testing.T) {
 	stale := broker.Exits(exitRefused, "", "nack", "orders", second.Receipt)
 	require.Contains(t, stale.Out, "already_settled")
 
-	// The log has all of it.
+	// The log has recorded every step of the message's life.
 	require.Equal(t, []string{"published", "dead-lettered", "recovered", "delivered", "acked"}, whatHappened(broker, second.Receipt))
 	require.Equal(t, []string{"published", "delivered", "dead-lettered", "opened"}, whatHappened(broker, first.MessageID.String()))
 	require.Equal(t, "acked", clitest.Value[api.StoredMessage](broker, "message", second.MessageID.String()).State)

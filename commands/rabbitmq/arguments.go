@@ -121,7 +121,7 @@ func (s *settings) milliseconds(name string, least int64) *spec.Duration {
 	if n == nil {
 		return nil
 	}
-	return new(spec.Duration(time.Duration(max(*n, 1)) * time.Millisecond)) // in Leat, 0 is no limit
+	return new(spec.Duration(time.Duration(max(*n, 1)) * time.Millisecond)) // at least 1 ms, because 0 would mean no limit in Leat
 }
 
 // timeout reads a processing timeout. RabbitMQ does not validate this argument, so another kind of value is no error, and
@@ -165,7 +165,7 @@ func (s *settings) queue(vhost string) (c spec.ChannelSpec, fallback string) {
 
 // policy translates the arguments of a queue. The defaults are those of RabbitMQ.
 func (s *settings) policy(p *spec.PolicyPatch, kind string) {
-	take[bool](s, "x-single-active-consumer", "must be true or false") // consumers read it from the stored arguments
+	take[bool](s, "x-single-active-consumer", "must be true or false") // only validated here; AMQP consumers read it from the stored arguments
 	p.MaxDeliveries = new(0)
 	if limit := s.number("x-delivery-limit", math.MinInt64, math.MaxInt64); limit != nil && *limit >= 0 {
 		p.MaxDeliveries = new(int(min(*limit, maxDeliveryLimit)) + 1) // RabbitMQ counts redeliveries, not deliveries
@@ -215,9 +215,9 @@ func (s *settings) deadLetters(p *spec.PolicyPatch, prefix string) (fallback str
 	case to == nil && key != nil:
 		s.fail("x-dead-letter-routing-key", "goes with x-dead-letter-exchange only")
 	case to == nil:
-	case *to == "" && key == nil: // see DeadLettersByKey
+	case *to == "" && key == nil: // default exchange: each dead letter goes to the queue that its routing key names
 		p.DeadLetterExpired, p.DeadLetterKeep = new(true), new(false)
-	case *to == "" && *key == "": // no queue has this name
+	case *to == "" && *key == "": // dead letters would go to the queue named "", which cannot exist
 	case *to == "":
 		fallback = prefix + *key
 	default:

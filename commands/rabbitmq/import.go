@@ -50,7 +50,7 @@ func Convert(data []byte) (spec.Configuration, []string, error) {
 	if made.Channels != nil && !slices.ContainsFunc(slices.Collect(maps.Values(made.VHosts)), func(v spec.VHostSpec) bool {
 		return v.DefaultQueueType != "" || len(v.Permissions)+len(v.Policies) > 0
 	}) {
-		made.VHosts = nil // the section would needlessly require an administrator to apply the file
+		made.VHosts = nil // the virtual hosts have no settings, and applying their section needs admin rights
 	}
 	return made, notes, err
 }
@@ -99,7 +99,7 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 		c.note("has no equivalent", "global parameter "+p.Name)
 	}
 	if len(c.made.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
-		c.made.Channels = nil // with prune, an empty section would delete the existing channels
+		c.made.Channels = nil // applied with the prune option, an empty section would delete all existing channels
 	}
 	return c.made, c.told(), nil
 }

@@ -138,7 +138,7 @@ type Holder struct {
 // Holders maps channel names to their owners.
 type Holders map[string]Holder
 
-// Add records channels, and reserves the names of their fallbacks.
+// Add records channels, and reserves the names of their dead-letter and alternate exchanges.
 func (h Holders) Add(channels map[string]spec.ChannelSpec) {
 	for name, c := range channels {
 		one := Holder{VHost: h[name].VHost, Exchange: c.Kind == catalog.Exchange, Live: true}

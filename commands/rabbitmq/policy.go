@@ -51,7 +51,7 @@ func newPolicy(name string, s spec.VHostPolicy) (p policy, invalid *ArgumentErro
 
 // policyEntryError says what is wrong with an entry of a definition, or returns "".
 func policyEntryError(key string, value any) string {
-	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // either argument may require the other
+	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // placeholders, since either dead-letter argument may be invalid without the other
 	switch {
 	case slices.Contains(ignored, key):
 		return ""
@@ -64,7 +64,7 @@ func policyEntryError(key string, value any) string {
 	case key == "max-age":
 		arguments[queueTypeKey] = stream
 	case key == alternateKey:
-		key = "dead-letter-exchange" // validated like a dead-letter exchange
+		key = "dead-letter-exchange" // an alternate exchange is validated like a dead-letter exchange
 	}
 	arguments["x-"+key] = value
 	if _, _, invalid := Queue("/", arguments); invalid != nil {
@@ -114,7 +114,7 @@ func (p policy) merge(arguments map[string]any, kind string) map[string]any {
 	for key, value := range p.definition {
 		own, isNumber := merged["x-"+key].(int64)
 		limit, _ := value.(int64)
-		lower := isNumber && uint64(limit) < uint64(own) // negative is unlimited
+		lower := isNumber && uint64(limit) < uint64(own) // compared as unsigned, so that a negative (unlimited) value is the highest
 		if value != nil && (merged["x-"+key] == nil || lower || kind == stream || kind == quorum && key == "overflow") {
 			merged["x-"+key] = value
 		}

@@ -28,7 +28,7 @@ const (
 
 // queueTypes follows the capabilities of RabbitMQ 4's queue types.
 var queueTypes = map[string]struct {
-	class    string   // value of apply-to
+	class    string   // the apply-to value with which a policy selects this queue type
 	compared []string // arguments that must match on redeclaration, without the x- prefix
 	rejected []string // policy keys that this queue type does not support
 }{

@@ -21,11 +21,11 @@ const (
 	copyColumns    = 18
 	postgresEpoch  = 946_684_800_000_000 // 2000-01-01, in Unix microseconds
 	jsonbVersion   = 1
-	lowerInclusive = 2 // flag of a range
+	lowerInclusive = 2 // flag in PostgreSQL's binary range format
 )
 
-// copyRows encodes events as COPY rows for the log. Seals distinguish null from empty, so it undoes the defaults that
-// the API fills in.
+// copyRows encodes events as COPY rows for the log. The log's digests distinguish null from empty, so it undoes the
+// defaults that the API fills in.
 type copyRows struct{ b []byte }
 
 func (r *copyRows) add(e *wire.Event, channel eventstore.ChannelID) {
@@ -96,7 +96,7 @@ func (r *copyRows) jsonb(present bool, text []byte) {
 }
 
 func (r *copyRows) ids(present bool, ids []eventstore.MessageID) {
-	if present && len(ids) == 0 { // PostgreSQL writes an empty array without dimensions, and seals cover that form
+	if present && len(ids) == 0 { // PostgreSQL encodes an empty array without dimensions, and the digests depend on that
 		r.words(12, 0, 0, pgtype.Int8OID)
 	} else if r.field(present, 20+12*len(ids)) {
 		r.words(1, 0, pgtype.Int8OID, len(ids), 1) // dimensions, nulls, type, length, lower bound

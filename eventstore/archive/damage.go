@@ -56,7 +56,8 @@ func (f *File) inspect(ctx context.Context, dir storage.Store) (damage, err erro
 	return asDamage(ctx, damage)
 }
 
-// inspect is File.inspect for a part of the manifest. A running broker has its entries in memory, and would never miss it.
+// inspect checks one part file of the manifest for damage, like File.inspect. A running broker has the part's entries
+// in memory, so it would not otherwise notice its loss.
 func (p part) inspect(ctx context.Context, dir storage.Store) (damage, err error) {
 	_, err = p.read(dir)
 	return asDamage(ctx, err)
@@ -145,7 +146,7 @@ func (m *Manifest) repairParts(ctx context.Context, dir storage.Store, suspects 
 		}
 		damage, err := p.inspect(ctx, dir)
 		if damage != nil {
-			m.parts[i].SHA256 = eventstore.Digest{} // save replaces a part whose entries have another digest
+			m.parts[i].SHA256 = eventstore.Digest{} // clearing the digest makes save write this part of the manifest again
 			err = m.save(dir)
 		}
 		if err != nil {
@@ -190,6 +191,6 @@ func (m *Manifest) copyAgain(ctx context.Context, from Source, dir storage.Store
 	if err := f.fill(ctx, from, dir, f.Events, i == 0); err != nil {
 		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
 	}
-	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // a restored log no longer knows the transactions
+	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // keep the old transaction boundaries, which a restored log no longer knows
 	return m.supersede(ctx, from, dir, i, &f)
 }

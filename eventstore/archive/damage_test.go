@@ -117,7 +117,7 @@ func TestG8ArchiveCutWithItsManifest(t *testing.T) {
 			bad := flipped(d.data, at)
 			d.put(bad, d.matching(bad))
 			if lines, err := read(t, d.dir); err == nil {
-				require.Len(t, lines, len(d.lines)) // the content may differ
+				require.Len(t, lines, len(d.lines)) // only the count is checked, because the corruption may have changed the content
 			}
 		}
 	}

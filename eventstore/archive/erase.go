@@ -38,7 +38,7 @@ func (x *erasures) note(e *wire.Event) error {
 	return x.noteEdits(e, func(erasure.Edit) bool { return true })
 }
 
-// noteEdits adds some edits of a message.erased event.
+// noteEdits collects those edits of a message.erased event for which wanted returns true.
 func (x *erasures) noteEdits(e *wire.Event, wanted func(erasure.Edit) bool) error {
 	var data struct {
 		Edits []erasure.Edit `json:"edits"`
@@ -52,7 +52,7 @@ func (x *erasures) noteEdits(e *wire.Event, wanted func(erasure.Edit) bool) erro
 	return nil
 }
 
-// add adds the edits of events up to a position.
+// add collects the given erasure edits, but only for events up to the position upTo.
 func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
 	for i := range edits {
 		for _, position := range edits[i].Events {
@@ -122,7 +122,7 @@ func (x *erasures) positions() []eventstore.Position {
 
 // Leftovers lists the remaining work and data that an archive erasure found in events that the log has dropped.
 type Leftovers struct {
-	Sealed []string               // fields that seals of an earlier release keep in the archive
+	Sealed []string               // fields that cannot be erased, because an earlier release's digests depend on them
 	Keys   []erasure.Key          // keys of versioned streams whose messages are all erased, but whose versions are still in the log
 	Copies []eventstore.MessageID // copies of the erased messages, whose failures may still be in the statistics
 
@@ -132,7 +132,7 @@ type Leftovers struct {
 // Erased is what an archive records as erased.
 type Erased struct {
 	Messages  map[eventstore.MessageID]time.Time // erased messages with their event times, which distinguish them from another log's
-	Schedules map[eventstore.Position]time.Time  // schedule.declared events
+	Schedules map[eventstore.Position]time.Time  // erased schedule.declared events, with their times
 }
 
 // ReadErased returns what an archive records as erased. A database restored from an earlier backup may still contain

@@ -131,8 +131,8 @@ func (w *session) eraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	}
 	x := newErasures()
 	m.Erasing = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Erasing, ids))))
-	for _, id := range m.Erasing { // the manifest is saved with each rewritten file
-		x.messages[id] = cmp.Or(recorded.messages[id], last) // retention may have dropped the record
+	for _, id := range m.Erasing { // m.Erasing is saved with each rewritten file, so an interrupted call can resume
+		x.messages[id] = cmp.Or(recorded.messages[id], last) // fall back to last if retention has dropped the message.erased event
 	}
 	if left, err = w.planDropped(ctx, m.last(), x, m.Erasing, r.erasure()); err != nil {
 		return left, err
@@ -146,8 +146,8 @@ func (w *session) eraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	return left, err
 }
 
-// signReceipts requests signed replacements for receipts that a broker without a signing key issued. It reports whether
-// the archive has checkpoints and still has an unsigned receipt.
+// signReceipts requests signed replacements for erasure receipts that a broker without a signing key issued. It reports
+// whether the archive has signed checkpoints and still has an unsigned receipt.
 func (m *Manifest) signReceipts(ctx context.Context, from closedSource, dir storage.Store) (unsigned bool, err error) {
 	lacks := func(f File) bool { return f.Receipt != "" && !strings.Contains(f.Receipt, "\n\n") }
 	for i := range m.Files {

@@ -40,7 +40,7 @@ func (l *lateLog) order(file, n int) eventstore.MessageID {
 	return eventstore.MessageID(3*(file*l.orders+n) + 1)
 }
 
-// flow returns 20 messages in 5 files, each of which is the only effect of the one before.
+// flow returns a chain of 20 messages in 5 files, each of which is the only message caused by the one before.
 func (l *lateLog) flow() (ids []eventstore.MessageID) {
 	for i := range 20 {
 		ids = append(ids, l.order(1+i/4*(l.files/5), 1+i%4)+1)
@@ -230,7 +230,8 @@ func TestFiltersSpareFiles(t *testing.T) {
 	require.ErrorContains(t, archive.VerifyIndexes(ctx, dir), "was changed")
 }
 
-// The proof of a flow is a lookup for each of its messages.
+// Repeated lookups must be served from the cache, because proving a flow (causally related messages) takes one lookup
+// per message.
 func TestReaderReadsNoBlockTwice(t *testing.T) {
 	t.Parallel()
 	l, dir, _ := lateArchive(t, 3, 6)

@@ -73,7 +73,7 @@ type study struct {
 	*erasure.Subject
 	requests map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
 	produced map[string]bool        // the streams that have producers
-	claims   []int64                // timestamps of deliveries whose key is erased; all events of a claim share one
+	claims   []int64                // timestamps of deliveries whose key is erased; events leased together share one
 	batched  []eventstore.MessageID // the origins of copies that share their headers with one of the messages
 }
 

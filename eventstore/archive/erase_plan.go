@@ -12,17 +12,17 @@ import (
 	"leat/eventstore/wire"
 )
 
-// ErasurePlan lists the messages that an erasure removes from an archive: the selected ones, their corrections, their
-// partial copies in forks, and the effects of all these.
+// ErasurePlan lists the messages that an erasure removes from an archive: the selected ones, their corrections (edited
+// dead letters), their partial copies in forked streams, and the effects of all these (the messages that they caused).
 type ErasurePlan struct {
 	Messages []PlannedMessage // published messages not yet erased, in ascending order
-	// Truncated means that the list of effects is incomplete. That can happen only if effects are listed without being
-	// erased.
+	// Truncated means that the list of effects (messages caused by the selected ones) is incomplete. That can happen
+	// only if effects are listed without being erased.
 	Truncated bool
 
 	selection Selection
-	selected  []eventstore.MessageID // includes messages that are already erased
-	reached   []eventstore.MessageID // these with their relatives and effects, in order
+	selected  []eventstore.MessageID // messages that match the selection, including those already erased
+	reached   []eventstore.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
 	searched  eventstore.Position    // the end of the archive when it was searched
 	match     logMatch
 }
@@ -31,18 +31,20 @@ type ErasurePlan struct {
 type PlannedMessage struct {
 	MessageID eventstore.MessageID
 	Channel   string
-	Effect    bool // it is erased only with Selection.WithEffects
-	// Only Eraser.Plan sets these two.
+	Effect    bool // caused by a selected message; erased only with Selection.WithEffects
+	// Only Eraser.Plan sets Lost and Foreign.
 	Lost    bool // the message is not in the log
-	Foreign bool // the log may have reused its ID, so it must not erase by that ID
+	Foreign bool // the log may have reused this message's ID, so do not erase by that ID in the log
 
 	at time.Time
 }
 
-// listedEffects is the maximum number of effects in a plan that lists them without erasing them.
+// listedEffects is the maximum number of effects (messages caused by the selected ones) in a plan that lists them
+// without erasing them.
 const listedEffects = 10_000
 
-// PlanErasure returns the plan for a dry run. It lists effects even if the selection does not erase them.
+// PlanErasure returns the plan for a dry run. It also lists the messages caused by the selected ones, even if the
+// selection does not erase them.
 func (r *Reader) PlanErasure(ctx context.Context, selection Selection) (*ErasurePlan, error) {
 	return r.planErasure(ctx, selection, true)
 }
@@ -74,8 +76,8 @@ func (plan *ErasurePlan) reaches(id eventstore.MessageID) bool {
 	return found
 }
 
-// extend continues the plan's search up to a position, and adds relatives and effects again. It also adds the
-// relatives, but not the effects, of the messages in others.
+// extend continues the plan's search up to a position, and again adds relatives (corrections and partial copies in
+// forks) and effects (caused messages). It also adds the relatives, but not the effects, of the messages in others.
 func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
 	p := &planner{Snapshot: s, found: map[eventstore.MessageID]*PlannedMessage{}}
 	more, err := p.search(&plan.selection, plan.searched+1, last)
@@ -90,7 +92,7 @@ func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []
 		if err := p.addEffects(last, plan.selection.WithEffects); err != nil && plan.selection.WithEffects {
 			return err
 		} else if !plan.selection.WithEffects {
-			plan.Truncated = err != nil || p.effects > listedEffects // a damaged file must not stop an erasure that does not need it
+			plan.Truncated = err != nil || p.effects > listedEffects // caused messages are only listed here, so a damaged file just truncates the list
 		}
 	}
 	if err := p.add(others, false); err != nil {
@@ -105,11 +107,11 @@ func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []
 	return nil
 }
 
-// planner finds the messages of a plan by the indexes.
+// planner uses the archive's indexes to find the messages of an ErasurePlan.
 type planner struct {
 	*Snapshot
 	found   map[eventstore.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
-	causes  []eventstore.MessageID                   // messages and copies whose effects it has yet to look for
+	causes  []eventstore.MessageID                   // messages and copies still to be searched for the messages that they caused
 	effects int
 }
 
@@ -122,7 +124,7 @@ func (p *planner) search(r *Selection, low, high eventstore.Position) (origins [
 	}
 	err = p.each(q, func(e *wire.Event) (bool, error) {
 		all := originsOf(e)
-		if all == nil || e.Origins != nil && r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil { // a selection by headers alone already matches the origin
+		if all == nil || e.Origins != nil && r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil { // skip copies when selecting by headers alone, which already matches the original
 			return true, nil
 		}
 		for i, key := range erasure.KeysOf(e) {
@@ -163,9 +165,10 @@ func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
 	}
 }
 
-// addGeneration adds a sorted list of new messages, and returns their direct relatives.
+// addGeneration adds a sorted list of new messages to the plan, and returns those directly related to them by a
+// correction or a stream fork.
 func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relatives []eventstore.MessageID, err error) {
-	places := map[erasure.Place][]eventstore.Position{} // a name may have belonged to several streams
+	places := map[erasure.Place][]eventstore.Position{} // events by stream name and offset; several if the name was reused
 	arrive := func(e *wire.Event, i int) {
 		if p.causes = append(p.causes, e.Messages[i]); e.Offset != nil {
 			place := erasure.Place{Channel: e.Channel, Offset: int64(*e.Offset) + int64(i)}
@@ -239,9 +242,10 @@ func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low ev
 	return parts, err
 }
 
-// addEffects adds the next generation of effects up to a position: all of it, or enough to exceed listedEffects.
+// addEffects adds the messages directly caused by p.causes, up to a position: all of them, or enough to exceed
+// listedEffects.
 func (p *planner) addEffects(last eventstore.Position, all bool) error {
-	limit := listedEffects + 1 + len(p.found) // allows for effects that were already found
+	limit := listedEffects + 1 + len(p.found) // the search may also return messages that are already in p.found
 	if all {
 		limit = int(p.Last)
 	}

@@ -22,7 +22,7 @@ type batch struct {
 	*session
 	log      ErasingSource
 	requests []*request
-	since    eventstore.Position // the end of the archive before the first step
+	since    eventstore.Position // the archive's last position before this batch archived new events
 	dropped  eventstore.Position
 }
 
@@ -53,10 +53,10 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 		failures = append(failures, err)
 		done = slices.DeleteFunc(done, func(r *request) bool { return affectsAllRequests(ctx, err) || b.torn != nil || !b.applyAlone(ctx, r) })
 	}
-	if b.torn != nil { // only the sweep of the next run can make sure that the old file is gone
+	if b.torn != nil { // a rewrite failed, and only the next run's cleanup can ensure that the old file is gone
 		return nil, b.torn
 	}
-	if len(failures) > 0 && len(done) > 0 { // Write will not run, but verification needs the events of these erasures
+	if len(failures) > 0 && len(done) > 0 { // a failure skips the usual archiving, but verification needs the finished erasures' events
 		if err := b.catchUp(ctx); err != nil {
 			done, failures = nil, append(failures, err)
 		}
@@ -69,8 +69,8 @@ func affectsAllRequests(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, ErrUnavailable)
 }
 
-// seal seals all that is committed. An open transaction hides the later events from a seal, erasures among them. A read up to the
-// end of the log waits for it, or fails with Busy.
+// seal extends the log's hash chain over all committed events. An open transaction would keep later events, including
+// erasures, out of the chain. So seal reads to the end of the log, which waits for that transaction or fails with Busy.
 func (b *batch) seal(ctx context.Context) error {
 	sealed, err := b.log.Seal(ctx)
 	if err == nil {
@@ -101,7 +101,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	var inLog []eventstore.MessageID // already erased and so no longer selectable, but they may have relatives that only the archive has
+	var inLog []eventstore.MessageID // already erased, so not selectable, but related messages may exist only in the archive
 	recorded := map[eventstore.MessageID]bool{}
 	for i := range events {
 		for _, id := range events[i].Messages {
@@ -122,7 +122,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 		return err
 	}
 	var ids []eventstore.MessageID
-	for _, m := range r.plan.Messages { // leave a running log erasure its own messages, so that it counts them
+	for _, m := range r.plan.Messages { // skip messages that a running erasure in the log will reach, so that its count is right
 		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.dropped) {
 			ids = append(ids, m.MessageID)
 		}
@@ -149,7 +149,7 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 	if err != nil {
 		return err
 	}
-	if len(requests) == 0 { // the files may still lead to something in the log
+	if len(requests) == 0 { // use a placeholder request: the files may still reveal data to erase in the log
 		requests = []*request{{Actor: "leat"}}
 	}
 	for _, r := range requests {
@@ -189,11 +189,12 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 	return b.advance(last)
 }
 
-// applyAlone applies a request while another erasure fails, and reports whether it is complete. The other one may be an earlier attempt
-// at the same request, which has left the log nothing to erase again.
+// applyAlone applies a single erasure request after applying all of them together has failed, and reports whether it is
+// complete. The failing erasure may be an earlier attempt at the same request, whose edits the log does not record a
+// second time.
 func (b *batch) applyAlone(ctx context.Context, r *request) bool {
 	key := orZero(r.Selection.RoutingKey)
-	if r.plan == nil || key == "" && r.Selection.MessageIDs == nil { // no index tells which edits are its own
+	if r.plan == nil || key == "" && r.Selection.MessageIDs == nil { // without a plan and a key or IDs, no index can tell which edits belong to this request
 		return false
 	}
 	if err := b.apply(ctx, []*request{r}, r); err != nil || key == "" {

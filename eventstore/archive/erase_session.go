@@ -19,7 +19,7 @@ type session struct {
 	dir    storage.Cache
 	reader *Reader
 	m      *Manifest // set once the archive is locked
-	torn   error     // of a failed rewrite: m may have unsaved changes, and the old file may be left
+	torn   error     // error of a failed file rewrite: m may have unsaved changes, and the old file may remain
 }
 
 func newSession(from Source, dir storage.Store) *session {

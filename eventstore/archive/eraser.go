@@ -87,7 +87,7 @@ func (w *session) check(ctx context.Context) (closed bool, err error) {
 }
 
 // Plan finds an erasure's messages and their state in the log, and checks that their files are intact. If list is true,
-// it includes effects even if the selection does not erase them.
+// it includes the messages that they caused, even if the selection does not erase those.
 func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*ErasurePlan, error) {
 	plan, err := e.session.reader.planErasure(ctx, selection, list)
 	if err != nil {

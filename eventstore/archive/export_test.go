@@ -6,7 +6,8 @@ var realGroupRows, realBlockBytes, realKeptBlocks = groupRows, blockBytes, cache
 
 func init() { useSmallSizes() }
 
-// Tests write row groups of a hundredth of the rows, and blocks of a hundredth of the bytes. A reader keeps few of them.
+// useSmallSizes shrinks Parquet row groups and index blocks to a hundredth of their real size, and makes readers cache
+// only a few blocks.
 func useSmallSizes() { groupRows, blockBytes, cachedBlocks = realGroupRows/100, realBlockBytes/100, 10 }
 
 // UseRealSizes gives a benchmark the sizes that a broker uses.

@@ -149,7 +149,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	defer func() { err = errors.Join(err, unlock()) }()
 	var before progress
 	err = f.pool.QueryRow(ctx, beginRunSQL, dir.String()).Scan(&before.archivedTo, &before.erasedTo, &before.unfinished, &before.damaged)
-	if errors.Is(err, pgx.ErrNoRows) { // a broker with another setting has started meanwhile
+	if errors.Is(err, pgx.ErrNoRows) { // a broker with a different --archive setting has started meanwhile
 		return nil
 	} else if err != nil {
 		return eventstore.FromPg(err)
@@ -196,13 +196,14 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	return eventstore.FromPg(err)
 }
 
-// apply carries out the erasures, and archives what is new. It returns the requests that are done, also with an error.
+// apply carries out the erasures, and archives new events. It returns the completed erasure requests even if it also
+// returns an error.
 func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*request, advance func(to, end eventstore.Position)) (done []int64, err error) {
 	if done, err = f.manifest.eraseRequested(ctx, f.source, dir, requests); err != nil {
 		return done, err
 	}
 	if _, err = f.manifest.write(ctx, f.source, dir, "", advance); err != nil {
-		return nil, err // the log's erasures for these requests may not be in the files yet
+		return nil, err // report no request as done: its erasures may not have reached the files yet
 	}
 	return done, nil
 }
@@ -263,7 +264,7 @@ func (f *Follower) resume(ctx context.Context, dir storage.Store, before progres
 	if err := m.checkEnd(before.archivedTo); err != nil {
 		return found, err
 	}
-	if m.last() > before.archivedTo { // another database may have taken the archive over
+	if m.last() > before.archivedTo { // the archive is ahead of our recorded progress, so another database may have taken it over
 		if _, err := verifyPage(ctx, f.source, m.end()); err != nil {
 			return found, err
 		}

@@ -42,7 +42,7 @@ where a.location = $1`
 type checks struct {
 	archivedTo       eventstore.Position
 	begin, droppedAt eventstore.Position // where the complete part of the log begins, and the position of the log.dropped event
-	wantedTo         eventstore.Position // 0: retention waits for no check
+	wantedTo         eventstore.Position // retention waits for the files up to here to be checked; 0: it is not waiting
 	scrub            bool
 	scrubbedFrom     eventstore.Position
 	damaged          []string
@@ -81,7 +81,8 @@ func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err er
 	return released, nil
 }
 
-// The digest proves that the checked files belong to this log.
+// checkedSQL records how far the archive has been checked, provided that the digest $4 proves that the files belong to
+// this log.
 const checkedSQL = `-- archive.checked
 update leat.archiver set checked_to = $2, checked_at = clock_timestamp(), wanted_to = nullif(wanted_to, $2)
 where location = $1 and leat_core.digest_at($3) = $4`
@@ -127,7 +128,8 @@ func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *checks) erro
 	return eventstore.FromPg(err)
 }
 
-// Newly found damage triggers a run, and invalidates the last check.
+// damagedSQL updates the list of damaged files. Newly found damage triggers an archiver run, and invalidates the last
+// integrity check.
 const damagedSQL = `-- archive.damaged
 update leat.archiver
 set damaged = array(select unnest(damaged) except select unnest($2::text[]) union select unnest($3::text[]) order by 1),

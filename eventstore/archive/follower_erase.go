@@ -27,8 +27,9 @@ type request struct {
 	Actor, Reason string
 	Due           bool      // false while the erasure is still running in the log
 	DueAt         time.Time // when the erasure finished in the log; zero if unknown
-	// What the erasure in the log has found among the messages that retention had kept or dropped. Their files may have lost the key and
-	// the headers before the request is planned.
+	// Selected lists the messages that the erasure in the log matched in the range that retention has compacted or
+	// dropped. A search may no longer find them, because their archive files may lose the key and headers before this
+	// request is planned.
 	Selected []eventstore.MessageID
 
 	plan    *ErasurePlan

@@ -108,8 +108,8 @@ func (f *File) buildIndex(file io.ReaderAt) (x *index, err error) {
 	return x, nil
 }
 
-// addBlocks divides a chunk's events into blocks. It also collects their terms in ofFile, until there are too many for
-// a file-level Bloom filter.
+// addBlocks divides a chunk's events into index blocks. It also collects their terms (hashed routing keys and cause
+// IDs) in ofFile, until there are too many for a file-level Bloom filter.
 func (x *index) addBlocks(n int, events chunkReader, channels map[string]bool, ofFile map[term]bool) error {
 	b, size, terms := block{Chunk: n}, 0, map[term]bool{}
 	for {
@@ -157,7 +157,7 @@ func (x *index) summary() *keys {
 
 func (f *File) indexName() string { return f.Name + indexExtension }
 
-// writeIndex indexes a verified file, and puts the summary into its entry of the manifest.
+// writeIndex indexes a verified file, and stores a summary of the index in the file's manifest entry.
 func (f *File) writeIndex(dir storage.Store, file io.ReaderAt) error {
 	x, err := f.buildIndex(file)
 	if err != nil {

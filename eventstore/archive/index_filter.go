@@ -49,7 +49,7 @@ type filter []byte
 
 func newFilter(terms map[term]bool, bitsEach int, seed int64) filter {
 	f := make(filter, 2+len(terms)*bitsEach/8)
-	f[0] = byte(bitsEach * 7 / 10) // ln 2 probes for each bit are the optimum
+	f[0] = byte(bitsEach * 7 / 10) // the optimal number of Bloom filter probes is bits per term times ln 2 (about 7/10)
 	for t := range terms {
 		for probe := range f[0] {
 			at, bit := f.place(t, seed, probe)

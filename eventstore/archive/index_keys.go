@@ -20,20 +20,20 @@ type keys struct {
 	Latest   int64 `json:"latest"`
 	Named    spans `json:"named,omitempty"`    // IDs of the messages mentioned, and positions of the events that recorded erasures edit
 	Causes   spans `json:"causes,omitempty"`   // cause IDs of the published messages
-	Arrivals spans `json:"arrivals,omitempty"` // channelKey of the channels that got messages
+	Arrivals spans `json:"arrivals,omitempty"` // name hashes of the channels that got messages
 	Settings spans `json:"settings,omitempty"` // of those that were declared, altered or deleted, and of "" for a snapshot
-	Trims    spans `json:"trims,omitempty"`    // channelKey of the streams that were trimmed
+	Trims    spans `json:"trims,omitempty"`    // name hashes of the streams that were trimmed
 	details
 }
 
 // details is the part of keys that the indexes of release 1.3.0 lack, and which that release ignores. Read it through the methods of keys.
 type details struct {
 	Version  int    `json:"version,omitzero"`
-	Terms    filter `json:"terms,omitempty"`   // routing keys and causes
+	Terms    filter `json:"terms,omitempty"`   // Bloom filter of routing keys and cause IDs
 	Origins  spans  `json:"origins,omitempty"` // messages that were copied or corrected, or that a schedule has published
-	Forks    spans  `json:"forks,omitempty"`   // channelKey of the streams that were forked within a message
-	Streams  spans  `json:"streams,omitempty"` // channelKey of the streams in erasure.Traces.Streams
-	Topics   uint   `json:"topics,omitzero"`   // see erasure.Traces
+	Forks    spans  `json:"forks,omitempty"`   // name hashes of the streams that were forked in the middle of a message
+	Streams  spans  `json:"streams,omitempty"` // name hashes of the streams whose offsets or producers the events refer to
+	Topics   uint   `json:"topics,omitzero"`   // bit set of the event categories that matter to erasures (erasure.Traces.Topics)
 	Erasures bool   `json:"erasures,omitzero"` // there is a message.erased event
 	Blanks   bool   `json:"blanks,omitzero"`   // there is an erased message or schedule
 }
@@ -41,7 +41,8 @@ type details struct {
 // detailsVersion must be incremented whenever the computation of details changes, because verification recomputes them.
 const detailsVersion = 1
 
-// detailed reports whether the details can rule anything out.
+// detailed reports whether the optional index fields in details are of the current version, so that lookups can rely on
+// them.
 func (k *keys) detailed() bool { return k.Version == detailsVersion }
 
 func (k *keys) mayHaveTerm(terms []term) bool {
@@ -79,7 +80,7 @@ const (
 
 func channelKey(name string) int64 { return int64(crc32.ChecksumIEEE([]byte(name))) }
 
-// channelKeys returns the channelKey of some channels, in order.
+// channelKeys returns the sorted hashes of the given channel names.
 func channelKeys(names []string) []int64 {
 	hashes := make([]int64, len(names))
 	for i, name := range names {
@@ -89,7 +90,8 @@ func channelKeys(names []string) []int64 {
 	return hashes
 }
 
-// add adds an event. The caller makes the filter from terms.
+// add adds an event to the summary, and its hashed routing keys and causes to terms, from which the caller builds the
+// Bloom filter.
 func (k *keys) add(e *wire.Event, terms map[term]bool) {
 	k.addDetails(e, terms)
 	k.addTimes(e.At.UnixMicro(), e.At.UnixMicro())
@@ -162,7 +164,8 @@ func scheduledBy(e *wire.Event) eventstore.MessageID {
 	return data.Message
 }
 
-// cutBy returns the fork that an event declares, if that begins within a message.
+// cutBy returns the stream fork that an event declares, if it branches off in the middle of a message, and otherwise
+// nil.
 func cutBy(e *wire.Event) *eventstore.Fork {
 	var data struct {
 		Stream eventstore.DurableStream `json:"durable_stream"` //nolint:tagliatelle // the column's name

@@ -141,7 +141,7 @@ func TestIndexOfOneFrame(t *testing.T) {
 	m, err := write(t, l, dir, archive.NDJSON)
 	require.NoError(t, err)
 	f, data := &m.Files[0], zstd.EncodeTo(nil, bytes.Join(l, nil))
-	f.Size, f.SHA256 = int64(len(data)), sha256.Sum256(data) // the summary is stale now, too
+	f.Size, f.SHA256 = int64(len(data)), sha256.Sum256(data) // a new checksum also invalidates the index summary in the manifest
 	text, err := json.Marshal(m)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), text, 0o600))

@@ -64,7 +64,8 @@ select leat_core.make_partitions($2 - setval('leat.position_seq', $1), 1)`
 const setSequenceSQL = `-- archive.setSequence
 select setval('leat.position_seq', $1)`
 
-// partition divides the log at the ends of files, because retention can only drop whole seals.
+// partition creates log partitions that end where archive files end, because retention can only drop whole seals
+// (ranges of the hash chain).
 func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
 	batch := &pgx.Batch{}
 	batch.Queue(dropPartitionsSQL)
@@ -75,7 +76,8 @@ func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
 	}
 	made := 0
 	for _, f := range files {
-		// The size grows as in leat_core.partition_size, or this transaction would run out of locks.
+		// Partitions get larger as their number grows, as in leat_core.partition_size. Otherwise this transaction would
+		// create so many that it runs out of locks.
 		if f.To-end >= partitionSize<<min(made/16, 8) || f.kept() {
 			batch.Queue(addPartitionSQL, end, f.To)
 			end, made = f.To, made+1

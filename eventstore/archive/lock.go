@@ -84,7 +84,8 @@ func (m *Manifest) leftovers(sizes map[string]int64) (left []string) {
 		if listed[owner] {
 			continue
 		}
-		// Of two files that begin at one position, one is from a run that ended before it had listed or removed it.
+		// An unlisted file that starts at the same position as a listed one is a leftover: its writer stopped before
+		// listing or removing it.
 		f, finished := fileOf(owner)
 		if finished && (f.From > m.last() || f.Writer != "" || starts[f.From]) || isTemporary(name) || isPart(name) {
 			left = append(left, name)
@@ -108,7 +109,7 @@ func fileOf(name string) (f File, ok bool) {
 		text, ours := strings.CutSuffix(name, format.codec().extension())
 		f = File{Name: name, Format: format}
 		text, f.Writer, _ = strings.Cut(text, ".")
-		n, _ := fmt.Sscanf(text, "events-%d-%d-%d", &f.From, &f.To, &f.Erased) // a name may end after the second number
+		n, _ := fmt.Sscanf(text, "events-%d-%d-%d", &f.From, &f.To, &f.Erased) // the third number is optional, so the error is ignored
 		if ours && n >= 2 && name == f.name() && (f.Writer == "" || isRandomName(f.Writer)) {
 			return f, true
 		}

@@ -94,8 +94,8 @@ func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, vi
 	return s.arrivals(channels, nil, low, high, visit)
 }
 
-// LastArrivals is like Arrivals, but reads only a Window and returns the window's start. Given a routing key, it skips
-// most events without that key.
+// LastArrivals is like Arrivals, but reads only the last events of the range (see Window), and returns the position
+// where it started. Given a routing key, it skips most events without that key.
 func (s *Snapshot) LastArrivals(
 	channels []string, key *string, low, high eventstore.Position, events int64, visit func(*wire.Event) (more bool, err error),
 ) (eventstore.Position, error) {
@@ -168,7 +168,8 @@ func (s *Snapshot) window(may func(*keys) bool, low, high eventstore.Position, e
 func (s *Snapshot) ChannelNames() (names []string, err error) {
 	listed, hashes := map[string]bool{}, map[int64]bool{}
 	declares := func(r [2]int64) bool { return r[1] != channelKey("") }
-	// The declaration of a channel may be older than the archive.
+	// unknown reports whether a range of name hashes may include a channel not seen yet, because it was declared before
+	// the archive begins.
 	unknown := func(r [2]int64) bool { return s.First > 1 && (r[0] != r[1] || !hashes[r[0]]) }
 	for _, f := range s.files {
 		if f.summary.Load() == nil {

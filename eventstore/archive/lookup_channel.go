@@ -10,8 +10,8 @@ import (
 // Channel is one incarnation of a channel name, from declaration to deletion, as far as the archive knows it.
 type Channel struct {
 	Kind     string              // "": unknown
-	Declared eventstore.Position // 0: unknown
-	Deleted  eventstore.Position // 0: it exists at the end of the archive
+	Declared eventstore.Position // position of the channel's declaration; 0: unknown
+	Deleted  eventstore.Position // position of the channel's deletion; 0: it still exists at the end of the archive
 	Settings []*wire.Event       // its channel.declared and channel.altered events
 
 	firstOffset *eventstore.Offset

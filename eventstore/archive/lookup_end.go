@@ -20,7 +20,7 @@ func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
 		return 0, time.Time{}, err
 	}
 	at := time.UnixMicro(x.summary().Latest)
-	if f.Seal == f.To+1 { // every sealed transaction had ended before the seal drew its position
+	if f.Seal == f.To+1 { // log.sealed directly follows the file, so no transaction continues past its end
 		return s.Last, at, nil
 	}
 	// The manifest omits transactions whose events share one timestamp. Those are short, so a small margin covers them.

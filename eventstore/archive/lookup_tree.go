@@ -13,7 +13,7 @@ type sealed struct{ *Snapshot }
 
 func (s sealed) End() eventstore.Position { return s.Last }
 
-// segments returns the segments of the nth file. A file of an earlier release has none.
+// segments returns the Merkle tree segments of the nth file. A file of an earlier release has none.
 func (s sealed) segments(n int) (tree.Segments, error) {
 	if open, found := s.trees[n]; found {
 		return open, nil
@@ -38,7 +38,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 		stored = t.Segments
 		s.reader.trees.put(fragment{file: s.files[n]}, stored, size, keptTreeBytes)
 	}
-	for i := range stored { // an open segment is not safe for concurrent use
+	for i := range stored { // open the Merkle segments anew for each call: they are not safe for concurrent use
 		open, err := tree.Open(stored[i])
 		if err != nil {
 			return nil, s.failed(err)
@@ -57,7 +57,7 @@ func (s sealed) SegmentAt(p eventstore.Position) (*tree.Segment, error) {
 	if found := open.At(p); found != nil || err != nil || n == 0 || !s.files[n].kept() {
 		return found, err
 	}
-	open, err = s.segments(n - 1) // a compacted segment may reach into the next file
+	open, err = s.segments(n - 1) // after compaction, a Merkle segment of the previous file may extend into this one
 	return open.At(p), err
 }
 

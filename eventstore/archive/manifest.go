@@ -21,13 +21,14 @@ type Manifest struct {
 	Files  []File `json:"files"`
 	// All erasures up to this position have been applied to all files.
 	Erased eventstore.Position `json:"erased"`
-	// The messages of an unfinished erasure in a closed archive, because its selector may no longer find them.
+	// Erasing lists the messages of an unfinished erasure in an archive that the log no longer appends to. Once they
+	// are partly erased, the erasure's selector may no longer find them.
 	Erasing []eventstore.MessageID `json:"erasing,omitempty"`
 
 	version storage.Version // version of manifest.json when it was last read or saved
 	parts   []part          // manifest parts, which list the older files
 	writer  string          // this run's ID; see File.Writer
-	folds   bool            // saving may move entries into new parts
+	folds   bool            // saving may move entries out of manifest.json into new part files
 
 	suspects []string // files that the sweep before this run found missing or truncated
 }
@@ -44,10 +45,11 @@ type File struct {
 	SHA256   eventstore.Digest   `json:"sha256"`
 	Digest   eventstore.Digest   `json:"digest"`   // digest of the hash chain at To
 	Previous eventstore.Digest   `json:"previous"` // digest of the hash chain before From
-	Seal     eventstore.Position `json:"seal"`     // the log.sealed event that ends it
+	Seal     eventstore.Position `json:"seal"`     // position of the log.sealed event that covers the end of the file
 	// Position of the last erasure for which the file was rewritten, or 0 if it never was.
 	Erased eventstore.Position `json:"erased,omitempty"`
-	// The broker's receipt for that rewrite, if the log could no longer append to the archive (evidence.Keys.Receipt).
+	// The broker's confirmation that an erasure rewrote the file (evidence.Keys.Receipt). It is set if the log could no
+	// longer append to the archive.
 	Receipt string `json:"receipt,omitempty"`
 
 	// The positions that lie in the middle of a transaction, as a PostgreSQL multirange. A restore never stops at one.
@@ -65,7 +67,7 @@ type File struct {
 	Writer string `json:"writer,omitempty"`
 }
 
-// cursor returns the point of the chain after the file.
+// cursor returns the point in the log's hash chain at the end of the file.
 func (f *File) cursor() eventstore.ChainPoint {
 	return eventstore.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}
 }

@@ -56,7 +56,7 @@ func TestManifestInParts(t *testing.T) {
 	add(measured, 1)
 	require.Less(t, measured.bytes, partBytes/10, "a further file costs less than one of the ten parts")
 
-	// A change of an old entry replaces its part alone.
+	// Changing an old manifest entry replaces only the part file that contains it.
 	earlier := m.parts[3]
 	changed := &m.Files[3*earlier.Files]
 	changed.Erased = eventstore.Position(7)

@@ -38,7 +38,7 @@ func (parquetCodec) write(to io.Writer) (io.WriteCloser, error) {
 		parquet.DictionaryMaxBytes(1 << 20),
 		parquet.SortingWriterConfig(parquet.SortingColumns(parquet.Ascending("position"))),
 	}
-	for _, blob := range []string{"payload", "headers", "data"} { // their min/max statistics would be as long as the values
+	for _, blob := range []string{"payload", "headers", "data"} { // min/max statistics of these columns would be as long as the values
 		options = append(options, parquet.SkipPageBounds(blob))
 	}
 	out := &footerHolder{to: to}

@@ -28,7 +28,8 @@ func Read(dir string, first, last eventstore.Position, visit func(e *wire.Event,
 	return m.read(store, first, last, visit)
 }
 
-// checkRange is checkSizes for the files from position first to position last.
+// checkRange checks that each archive file with events between positions first and last exists and has the size
+// recorded in the manifest. If last is 0, there is no upper bound.
 func (m *Manifest) checkRange(dir storage.Store, first, last eventstore.Position) error {
 	sizes, err := dir.List()
 	if err != nil {

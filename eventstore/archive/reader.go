@@ -51,7 +51,7 @@ type Reader struct {
 	mu       sync.Mutex // held while the manifest is read
 	manifest Manifest
 	files    []*indexedFile
-	pinned   bool // see Pin
+	pinned   bool // lookups reuse the loaded manifest instead of rereading it; see Pin
 }
 
 // indexedFile is what a Reader knows of a file.
@@ -180,7 +180,7 @@ func (r *Reader) view(ctx context.Context, m *Manifest) *Snapshot {
 			files[i] = r.files[i]
 			continue
 		}
-		if i < len(r.files) { // what an erasure has removed must not stay in memory
+		if i < len(r.files) { // the file was replaced, so drop cached events, which may hold erased data
 			r.forgetEvents()
 		}
 		files[i] = &indexedFile{File: *f}

@@ -21,7 +21,8 @@ type RestoreConfig struct {
 	// earlier if that would divide a command. Default: the whole archive.
 	Until     eventstore.Position
 	UntilTime time.Time
-	// Reseal accepts events that do not match their seals. The seals from there on are dropped.
+	// Reseal accepts events that do not match their seals (digests in the log's hash chain). The seals from the first
+	// mismatch on are dropped.
 	Reseal bool
 	// PseudonymKey is the key in leat.pseudonym_key of the original database. With it, the restored one still recognizes
 	// erased routing keys and producers. Default: a new key.
@@ -133,7 +134,7 @@ select coalesce(r.until, $1), coalesce(r.last_position, 0), r.notes from leat.ar
 const saveRestoreSQL = `-- archive.saveRestore
 update leat.archive_restore set until = $1, last_position = $2, notes = $3`
 
-// settle turns the loaded events into the final log, unless an earlier run has done so.
+// settle verifies the loaded events and truncates the log at the restore point, unless an earlier attempt has done so.
 func (r *Restore) settle(ctx context.Context, tx pgx.Tx) error {
 	until, earlier := "the end", ""
 	if r.config.Until > 0 {

@@ -43,13 +43,13 @@ with recorded (span) as (
     (select r.span from recorded r except select m.span from mistaken m)
     union all
     select int8range(min(n.position), greatest(max(n.position), max(n.last_copy))) from near n group by n.at
-    union all -- a batch whose rows each have their own timestamp
+    union all -- keep together a published batch whose rows each have their own timestamp
     select int8range(i.previous, i.position) from inferred i
     where i.kind = 'message.published' and i.previous_kind = i.kind and i.pause < '500 microseconds'
-    union all -- a dead letter and its copy
+    union all -- keep a dead letter together with its copy in another channel
     select int8range(i.previous, i.position) from inferred i
     where i.previous is not null and (i.kind = 'message.redriven' or (i.kind = 'message.routed' and i.cause = 'dead_letter'))
-    union all -- the page of a republish and its progress
+    union all -- keep a republished page together with its progress event
     select int8range(i.previous, i.position) from inferred i
     where i.kind in ('republish.advanced', 'republish.finished') and i.previous_kind = 'message.copied'
 )
@@ -204,7 +204,7 @@ func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
 	for _, c := range r.survey.channels {
 		if id := c.id; c.declared == 0 {
 			if guessed[id] {
-				id = 0 // verification may have corrected the guessed ID
+				id = 0 // treat a guessed channel ID as unknown, because verification may have corrected it
 			}
 			names, ids, firsts = append(names, c.name), append(ids, id), append(firsts, c.first)
 		}

@@ -15,7 +15,8 @@ select max(e.at) from (select e.at from leat.events e where e.position <= $1 ord
 const beginEpochSQL = `-- archive.beginEpoch
 select (leat_core.begin_epoch($1, jsonb_build_object('archive', $2::text)) ->> 'epoch')::bigint`
 
-// Each row is a note and the names that it concerns.
+// missingSQL lists what the restore could not bring back, such as passwords. Each row is a note for the operator, with
+// the names that it concerns.
 const missingSQL = `-- archive.missing
 with declared as (
     select distinct on (1) e.data ->> 'schedule' as name, e.kind

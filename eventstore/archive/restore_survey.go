@@ -28,14 +28,14 @@ type survey struct {
 	earlier   map[string][]*channel
 
 	format  int                 // storage format 1 or 2, inferred from the first channel settings; 0: unknown
-	current eventstore.Position // from here on, no seal is of format 1; 0: unknown
+	current eventstore.Position // from this position on, no seal (log digest) uses storage format 1; 0: unknown
 }
 
 // channel is one incarnation of a channel name, from declaration to deletion.
 type channel struct {
 	name     string
 	id       eventstore.ChannelID
-	declared eventstore.Position // 0: before the archive begins
+	declared eventstore.Position // position of the declaration; 0: before the archive begins
 	first    eventstore.Position
 }
 
@@ -64,7 +64,7 @@ func surveyOf(ctx context.Context, dir storage.Store, m *Manifest, progress func
 			return nil, err
 		}
 		reader := f.Format.codec()
-		if f.Format == NDJSON && begin == 1 { // without the start of the log, a message may be the only trace of a channel
+		if f.Format == NDJSON && begin == 1 { // skip messages only in a complete log; otherwise one may be the only trace of a channel
 			reader = ndjsonCodec{skip: aboutMessages}
 		}
 		file, err := dir.Open(f.Name, f.Size)
@@ -110,7 +110,7 @@ func (s *survey) note(e *wire.Event, begin eventstore.Position) error {
 		own.id, s.named(data.Target, e.Position, false).id = data.SourceID, data.TargetID
 	case kind == eventstore.RelayDeclared:
 		s.relays[data.Relay] = own
-	case subject == "relay": // a relay outlives its channel; in format 1 it followed the name
+	case subject == "relay": // a relay may refer to a deleted channel; in storage format 1 it was bound by name
 		if c := s.relays[data.Relay]; c != nil && c != own && s.format != 1 {
 			s.strays[e.Position] = c
 		}

@@ -11,11 +11,13 @@ import (
 	"leat/eventstore/internal/tree"
 )
 
-// The next checkpoint gets a new origin, the log's name, and refers to this one as its predecessor.
+// originSQL stores the archived log's origin (its name in signed checkpoints). The next checkpoint gets a new origin,
+// and refers to this one as its predecessor.
 const originSQL = `-- archive.origin
 insert into leat.log_origin (origin, restored) values ($1, -1)`
 
-// loadTree stores the segments of all files. The seals of this release cannot be verified without them.
+// loadTree stores the Merkle tree segments of all files. The seals (log digests) of this release cannot be verified
+// without them.
 func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 	var origin string
 	for i := range r.manifest.Files {
@@ -48,7 +50,7 @@ func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 const dropSegmentsSQL = `-- archive.dropSegments
 delete from leat.tree_segments s where s.last_position >= $1 and s.last_position >= $2`
 
-// dropSegments removes the segments of the seals that end at a position or later.
+// dropSegments removes the Merkle tree segments of the sealed ranges that end at or after a position.
 func (r *Restore) dropSegments(ctx context.Context, tx pgx.Tx, from eventstore.Position) error {
 	_, err := tx.Exec(ctx, dropSegmentsSQL, from, r.result.From)
 	return err

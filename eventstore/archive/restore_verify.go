@@ -61,7 +61,7 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 		earlier, err = eventstore.ImportKeptTx(ctx, tx, first.Seal)
 		faults = slices.Concat(earlier, faults)
 	}
-	if len(faults) == 0 { // existing faults would locate the change more precisely
+	if len(faults) == 0 { // fall back to the faults found in the files, which locate a change less precisely
 		faults = r.refuted
 	}
 	if err != nil || len(faults) == 0 {

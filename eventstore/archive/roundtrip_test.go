@@ -84,7 +84,7 @@ func TestG8ArchiveOfManyAndOfLarge(t *testing.T) {
 		message(noise, "application/octet-stream", "{}"),
 		message([]byte(`"`+strings.Repeat("ä", dbtest.Rounds(1, 6)<<20)+`"`), wire.ContentJSON, "{}"),
 	}
-	long := strings.Repeat("with a name that is not short ", 70) // a dictionary ends at 1 MiB
+	long := strings.Repeat("with a name that is not short ", 70) // long names overflow a Parquet dictionary, which is limited to 1 MiB
 	for i := range 1_100 {
 		e := message([]byte("1"), wire.ContentJSON, "{}")
 		e.Channel, e.Actor = fmt.Sprintf("channel %d of very many, %s", i, long), fmt.Sprint("actor ", i%1000)

@@ -47,7 +47,7 @@ func (l log) Transactions(_ context.Context, _, _ eventstore.Position) ([][2]eve
 
 func (l log) Copy(_ context.Context, w io.Writer, _, _ eventstore.Position, _ bool) error {
 	for len(l) > 0 {
-		n := min(len(l), 7) // some lines at once, as from a broker
+		n := min(len(l), 7) // write several lines at once, as a broker does
 		if _, err := w.Write(bytes.Join(l[:n], nil)); err != nil {
 			return err
 		}

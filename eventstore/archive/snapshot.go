@@ -15,7 +15,7 @@ import (
 
 // Snapshot is a consistent view of an archive, for one query. Callers must not modify the events that it returns.
 type Snapshot struct {
-	First, Last eventstore.Position // the range with all events; before it there may be some that retention kept
+	First, Last eventstore.Position // the range that is archived completely; retention may have kept some earlier events
 	Erased      eventstore.Position // the erasures of the log up to here are applied
 
 	ctx     context.Context //nolint:containedctx // like a transaction, it belongs to one call
@@ -24,7 +24,7 @@ type Snapshot struct {
 	reader  *Reader
 	failure error // the most recent read error
 
-	erasing []eventstore.MessageID // see Manifest
+	erasing []eventstore.MessageID // messages of an unfinished erasure; see Manifest.Erasing
 
 	cursor   cursor
 	channels map[string][]*Channel

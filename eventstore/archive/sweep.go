@@ -26,7 +26,7 @@ type swept struct {
 // manifest does not list. The manifest may be older than the files, so a file is deleted only if its events exist
 // elsewhere. from may be nil.
 func (m *Manifest) sweep(ctx context.Context, from Source, dir storage.Store) (found swept, err error) {
-	sizes, err := dir.List() // list before the claim, which stops the writers of these files from adding them to the manifest
+	sizes, err := dir.List() // list before fencing off earlier writers, so none of these files can join the manifest later
 	if err != nil {
 		return found, err
 	}
@@ -105,12 +105,12 @@ func (m *Manifest) redundant(ctx context.Context, from Source, dir storage.Store
 // extent describes which events are missing from a log.
 type extent struct {
 	dropped   eventstore.Position      // retention has dropped events up to here
-	droppedAt eventstore.Position      // the log.dropped event that says so
+	droppedAt eventstore.Position      // position of the log.dropped event that records the drop
 	undone    [][2]eventstore.Position // ranges undone by restores, with their first and last position
 }
 
 func readExtent(ctx context.Context, from Source) (x extent, err error) {
-	begins := map[eventstore.ChainPoint]extent{{}: {}} // by where the chain would begin, without the digest
+	begins := map[eventstore.ChainPoint]extent{{}: {}} // what the log lacks for each possible start of the hash chain (keys omit the digest)
 	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogRestored} {
 		for e, err := range from.Events(ctx, kind, 0) {
 			var data struct {
@@ -129,9 +129,9 @@ func readExtent(ctx context.Context, from Source) (x extent, err error) {
 				return x, fmt.Errorf("read the event at position %d: %w", e.Position, err)
 			}
 			x.dropped, x.droppedAt = data.To, e.Position
-			begins[eventstore.ChainPoint{Seal: e.Position}] = x // if retention has kept events
+			begins[eventstore.ChainPoint{Seal: e.Position}] = x // where the hash chain starts if retention has kept some events
 			if data.Digest == "" {
-				data.To = 0 // the log had no seals yet
+				data.To = 0 // the log had no hash chain yet when these events were dropped
 			}
 			begins[eventstore.ChainPoint{To: data.To}] = x
 		}

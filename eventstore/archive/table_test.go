@@ -179,7 +179,7 @@ func TestArchiveHasOneWriter(t *testing.T) {
 	for _, entry := range entries {
 		names = append(names, entry.Name())
 	}
-	// No run begins a file in the middle of another one.
+	// The foreign file stays: its range starts in the middle of another file, so it cannot be an archiver's leftover.
 	written := fmt.Sprintf("events-%019d-%019d.ndjson.zst", 1, len(l))
 	require.Equal(t, []string{written, written + ".index", foreign, "events.txt", "manifest.json", "mine.tmp"}, names)
 	got, err := read(t, dir)

@@ -22,7 +22,8 @@ import (
 	"leat/queries"
 )
 
-// A shopLog has so many events in each file, about as a broker writes them, and so many positions for each order.
+// The number of events per file of a shopLog, about as many as a broker writes, and the number of log positions per
+// order.
 const (
 	shopFile  = 500_000
 	shopOrder = 6
@@ -41,7 +42,7 @@ func (shopLog) event(p eventstore.Position) *wire.Event {
 		e.Kind, e.Channel, e.Data = "channel.declared", "orders", []byte(`{"kind": "exchange"}`)
 	case p == 2:
 		e.Kind, e.Data = "channel.declared", []byte(`{"kind": "queue", "paused": ""}`)
-	case order == 0, step == 1, step > 3 && order <= lag: // step 1 is the id of the copy
+	case order == 0, step == 1, step > 3 && order <= lag: // positions without an event; that of step 1 is used up as the copy's message id
 		return nil
 	case step == 0:
 		random := rand.NewPCG(uint64(p), 0)

@@ -27,16 +27,17 @@ const treeExtension = ".tree"
 // treeFile is what a file needs besides its events to be verified and restored. It is stored beside
 // the file, as JSON compressed with zstd.
 type treeFile struct {
-	// The first file also has the hashes of what retention had dropped before it.
+	// The file's Merkle tree segments. The first file also has the hashes of the events that retention had dropped
+	// before it.
 	Segments []tree.Stored `json:"segments"`
-	// The seals of the file whose events come after it, by the position of the event.
+	// The seals that cover this file but whose log.sealed events come after it, keyed by the position of that event.
 	Seals map[eventstore.Position]eventstore.Seal `json:"seals,omitempty"`
 }
 
 // nonce returns a random value to embed in a file, so that the file's checksum cannot be used to guess erased content.
 func nonce() string { return rand.Text() }
 
-// readSegments asks the broker for the segments of a file. first is set for the archive's first file.
+// readSegments asks the broker for the Merkle tree segments of a file. first is set for the archive's first file.
 func readSegments(ctx context.Context, from Source, f *File, first bool) (all []tree.Stored, err error) {
 	source, ok := from.(TreeSource)
 	after := f.From - 1
@@ -57,7 +58,8 @@ func readSegments(ctx context.Context, from Source, f *File, first bool) (all []
 			if err != nil {
 				return nil, err
 			}
-			// The range of a compacted segment may reach into the next file.
+			// Assign each Merkle segment to the file in which it starts, because a compacted one may extend into the
+			// next file.
 			if after = s.To; (first || open.Start() >= f.From) && open.Start() <= f.To {
 				all = append(all, s)
 			}

@@ -50,13 +50,13 @@ type verifier struct {
 	progress func(events int64)
 	doubt    eventstore.Position // after an error: the archive is unverified from here on
 
-	last     tree.Stored         // the last segment so far
-	treeFrom eventstore.Position // start of the first segment; older releases sealed the events before it
+	last     tree.Stored         // the last Merkle tree segment read so far
+	treeFrom eventstore.Position // where the Merkle tree starts; older releases sealed the events before it
 	unsigned int                 // index of the first file with events after the last trusted checkpoint
-	signed   bool                // the last segment has a trusted checkpoint
-	met      bool                // the tree has reached the size of Checkpoint
+	signed   bool                // the last Merkle segment has a checkpoint signed by a trusted key
+	met      bool                // the Merkle tree has reached the size of VerifyConfig.Checkpoint
 
-	unsalted map[int]bool         // files with events that the tree lacks
+	unsalted map[int]bool         // files with events that the Merkle tree does not cover
 	claims   map[int][]tree.Claim // claimed erasure rewrites, by file index
 	records
 }
@@ -161,7 +161,7 @@ func (v *verifier) file(ctx context.Context, i int) error {
 	return err
 }
 
-// event adds an event to its segment, which is nil if an earlier release has sealed it.
+// event adds an event to its Merkle tree segment s, which is nil if an earlier release sealed the event.
 func (v *verifier) event(i int, s *tree.Segment, e *wire.Event, line []byte) error {
 	if err := checkLine(e, line); err != nil {
 		return err
@@ -180,7 +180,7 @@ func (v *verifier) event(i int, s *tree.Segment, e *wire.Event, line []byte) err
 	return v.note(e)
 }
 
-// segment compares a segment with its events, with the tree before it, and with the checkpoints.
+// segment checks a Merkle tree segment against its events, the tree before it, and the signed checkpoints.
 func (v *verifier) segment(i int, s *tree.Segment) error {
 	if s.Events() < s.Size-s.First && s.To >= v.result.From {
 		return v.changed(i, "events of the positions %d to %d are gone", s.From, s.To)

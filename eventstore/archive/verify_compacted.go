@@ -24,8 +24,8 @@ func (v *verifier) checkBegin(context.Context) error {
 		"it was changed, or leat archive has to run again", v.result.From)
 }
 
-// checkKept compares the events that retention has kept with the blocks of their log.dropped event. The tree cannot tell
-// which of its events should be there.
+// checkKept compares the events that retention has kept with the block digests in their log.dropped event. The Merkle
+// tree alone cannot tell which events should have been kept.
 func (c *unsaltedCheck) checkKept(ctx context.Context) error {
 	if !c.manifest.Files[0].kept() {
 		return nil
@@ -59,7 +59,7 @@ func (k *keptCheck) file(ctx context.Context, i int) error {
 			return k.changed(i, "retention has not kept event %d", e.Position)
 		}
 		if s := open.At(e.Position); s != nil {
-			leaf, _ := s.Hash(e) // this event has already been verified
+			leaf, _ := s.Hash(e) // cannot fail: this event has already been verified
 			k.leaves[e.Position] = eventstore.Digest(leaf)
 		} else {
 			k.erased = k.erased || isErased(e)
@@ -68,7 +68,8 @@ func (k *keptCheck) file(ctx context.Context, i int) error {
 	})
 }
 
-// compare checks the blocks that end at or before a position, with the same exceptions as for seals.
+// compare checks the digests of the event blocks that end at or before a position. If an erasure left no digest to
+// check, the file checksum in the log has to suffice.
 func (k *keptCheck) compare(to eventstore.Position) error {
 	for ; len(k.blocks) > 0 && k.blocks[0].To <= to; k.blocks, k.rows, k.erased = k.blocks[1:], nil, false {
 		block, i := k.blocks[0], k.fileOf(k.blocks[0].To)

@@ -15,7 +15,7 @@ type records struct {
 	chain    eventstore.OfflineChain
 	erasures tree.Erasures
 	recorded map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
-	archived map[eventstore.Digest]eventstore.ArchivedRange // by the checksum of the file
+	archived map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
 	noted    map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
 	drops    map[eventstore.Position]drop
 	dropped  eventstore.Position // the end of what retention has dropped
@@ -61,8 +61,8 @@ func (r *records) note(e *wire.Event) (err error) {
 	return err
 }
 
-// checkReceipts accepts a file's receipt in a closed archive as a substitute for the erasure events, which only the log
-// has.
+// checkReceipts accepts the broker's erasure receipt for a file in place of the erasure events. An archive lacks those
+// if the log no longer appends to it.
 func (v *verifier) checkReceipts(context.Context) error {
 	for i := range v.manifest.Files {
 		f := &v.manifest.Files[i]
@@ -103,7 +103,7 @@ func (v *verifier) checkClaims(context.Context) error {
 			switch {
 			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
 			case (accounted || c.Marker == 0) && f.kept() && f.Erased > 0 && !v.noted[f.To]:
-				v.unproven(f) // release 1.2.0 did not note such files
+				v.unproven(f) // release 1.2.0 did not record rewritten files of compacted events in the log
 			case accounted:
 				v.doubt = c.Position
 				return fmt.Errorf("%s has a rewritten %s in event %d that the log does not confirm: it was changed, or leat archive has to run again",

@@ -53,7 +53,7 @@ type unsaltedCheck struct {
 	seals   []eventstore.Seal // seals still to check
 
 	rows   [][][]byte // rows of the current seal
-	erased bool       // one of these rows was erased
+	erased bool       // an event in the sealed range being checked was erased
 }
 
 func (c *unsaltedCheck) file(ctx context.Context, i int) error {

@@ -19,11 +19,12 @@ import (
 
 // Source is a broker with the log to archive.
 type Source interface {
-	// Seal seals the log, and returns the last sealed position.
+	// Seal extends the log's hash chain over new events, and returns the last position that it covers.
 	Seal(ctx context.Context) (eventstore.Position, error)
-	// Verify verifies the next page of the chain. The zero point stands for its beginning.
+	// Verify verifies the next page of the log's hash chain. The zero point stands for its beginning.
 	Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error)
-	// Copy writes the events of a range, one on each line. With kept, the range is compacted. If to is 0, it ends with the log.
+	// Copy writes the events of a range, one per line. kept means that retention has compacted the range, so only some
+	// events remain. If to is 0, it copies to the end of the log.
 	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error
 	// Transactions is eventstore.Store.Transactions, or nil if the broker is too old for it.
 	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
@@ -97,7 +98,7 @@ func (m *Manifest) write(ctx context.Context, from Source, dir storage.Store, fo
 	return added + more, err
 }
 
-// extend adds files up to the last seal.
+// extend adds files to the archive, up to the end of the log's hash chain.
 func (m *Manifest) extend(ctx context.Context, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
 	for cursor, more := m.end(), true; more; added++ {
 		page, err := verifyPage(ctx, from, cursor)
@@ -134,7 +135,8 @@ func verifyPage(ctx context.Context, from Source, after eventstore.ChainPoint) (
 	return page, err
 }
 
-// end returns the point of the chain after the archive, or the zero point for the beginning of the chain.
+// end returns the point in the log's hash chain where the archive ends, or the zero point for the beginning of the
+// chain.
 func (m *Manifest) end() eventstore.ChainPoint {
 	if len(m.Files) == 0 {
 		return eventstore.ChainPoint{}
@@ -144,7 +146,7 @@ func (m *Manifest) end() eventstore.ChainPoint {
 
 // note appends a log.archived event about a file.
 func note(ctx context.Context, from Source, f *File) error {
-	if f.kept() && f.Erased == 0 { // not needed for compacted events, whose digests are in log.dropped
+	if f.kept() && f.Erased == 0 { // compacted events need no log.archived event: their digests are in log.dropped
 		return nil
 	}
 	if err := from.Note(ctx, f.archived()); err != nil {
@@ -163,7 +165,7 @@ func left(err error) bool {
 	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
 }
 
-// writeFile copies the events of a page of the chain to a file.
+// writeFile copies the events of one page of the log's hash chain to a file.
 func (m *Manifest) writeFile(ctx context.Context, from Source, dir storage.Store, format Format, page *eventstore.ChainPage) (f File, err error) {
 	f = File{
 		Format: format, From: page.Begin.To + 1, To: page.End.To,

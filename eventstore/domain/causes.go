@@ -39,8 +39,8 @@ func AppendCauses(b []byte, ids []MessageID) []byte {
 	return b
 }
 
-// CausesIn returns the causes in the data of a message.published event. The text that it searches cannot occur inside
-// a string, where quotes are escaped.
+// CausesIn returns the causedBy ids in the data of a message.published event. A plain text search is safe, because the
+// quoted key cannot occur inside a JSON string, where quotes are escaped.
 func CausesIn(data []byte) []MessageID {
 	_, rest, found := bytes.Cut(data, []byte(`"causedBy":`))
 	if !found {

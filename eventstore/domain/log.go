@@ -44,8 +44,8 @@ type Block struct {
 	Digest Digest   `json:"digest"`
 }
 
-// Seal is the data of a log.sealed event. Its digest covers the events from From to To, and
-// the digest of the seal before. All positions up to To were settled.
+// Seal is the data of a log.sealed event, a link of the log's hash chain. Its digest covers the events from From to To,
+// and the digest of the seal before. No open transaction could still add an event up to To.
 type Seal struct {
 	From      Position `json:"from"`
 	To        Position `json:"to"`
@@ -79,12 +79,12 @@ type ChainFault struct {
 	From   Position // range of positions where the fault is
 	To     Position
 	Seal   Position // position of the log.sealed event
-	Sealed int64    // number of events that were sealed, for faults of events
+	Sealed int64    // number of events that were sealed; set if events were changed, added or removed
 	Found  int64    // number of events in the log
 	Detail string   // a human-readable sentence
 }
 
-// ChainPoint is a place in the chain. Its digest covers all events up to To.
+// ChainPoint is a place in the log's hash chain. Its digest covers all events up to To.
 type ChainPoint struct {
 	To     Position
 	Digest Digest
@@ -114,7 +114,7 @@ func ParseChainPoint(s string) (ChainPoint, error) {
 	return ChainPoint{to, digest, seal}, err
 }
 
-// ChainPage is the result for one part of the chain.
+// ChainPage is the result of verifying one part of the log's hash chain.
 type ChainPage struct {
 	Begin   ChainPoint // the page was verified from here on
 	End     ChainPoint // the last seal of the page
@@ -122,8 +122,8 @@ type ChainPage struct {
 	Events  int64 // events that were digested
 	Bytes   int64
 	Faults  []ChainFault
-	Settled Position // seals can exist up to this position
-	Met     bool     // the chain has the expected digest
+	Settled Position // no open transaction can add events up to here, so the hash chain can reach this far
+	Met     bool     // a seal in this page has the digest that the caller expected
 	More    bool     // there are seals after End
 
 	Erased   int64      // events whose fields an erasure has rewritten
@@ -137,7 +137,8 @@ type LogPin struct {
 	Position Position
 }
 
-// Blocks reports whether the pin stops retention. The others need only the events of some messages.
+// Blocks reports whether the pin keeps retention from dropping anything from its position on. Other pins only make it
+// keep the events of some messages.
 func (p LogPin) Blocks() bool {
 	return p.What != "messages" && p.What != "unplaced" && p.What != "stream" && p.What != "dedup"
 }
@@ -152,7 +153,7 @@ type LogPartition struct {
 	FirstAt  *time.Time // nil if the partition is empty
 	LastAt   *time.Time
 	Settled  bool    // no open transaction can add events
-	Sealed   bool    // the whole partition is sealed
+	Sealed   bool    // the log's hash chain covers the whole partition
 	Digest   *string // digest of the chain at the partition's end; nil if no seal ends there
 	Archived bool    // the whole partition is in archives
 	Pins     []LogPin

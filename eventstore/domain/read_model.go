@@ -16,7 +16,8 @@ type AlignRequest struct {
 	Generation Position       `json:"generation,omitempty" doc:"generation of the point in which that batch was delivered"`
 }
 
-// Alignment tells a projector how to continue. If it is empty, the read model has all that the point has passed.
+// Alignment tells a projector how to continue. If it is empty, the read model has every message that the replication
+// point has committed.
 type Alignment struct {
 	Store    []StoredOffset `json:"store,omitempty" nullable:"false" doc:"new values for locked rows"`
 	Lock     []int          `json:"lock,omitempty" nullable:"false" doc:"the check is unfinished: commit, lock these rows, and repeat the request"`

@@ -86,7 +86,7 @@ func (l *Lease) UnmarshalText(text []byte) (err error) {
 // taken over the point.
 type Reader struct {
 	Subscription Position // stays the same when the subscriber reconnects
-	Connection   Position // changes each time, because the point may have moved in between
+	Connection   Position // changes with each reconnect, because the point may have moved in between
 }
 
 // String formats the reader as "<subscription>:<connection>".
@@ -189,7 +189,8 @@ type SubscribeRequest struct {
 	// Handover delays reassigning a partition that this group member loses, until it calls Subscribed.HandOver or
 	// leaves.
 	Handover bool
-	// Reader is that of the subscriber's last connection, so that it can still commit the messages that it got there.
+	// Reader identifies the subscriber's previous connection, so that it can still commit the messages that it received
+	// there.
 	Reader Reader
 }
 
@@ -215,9 +216,10 @@ type Subscribed struct {
 
 	Partitions []int // the partitions of Leases
 
-	// Generation is that of the point. It changes with each reset, skip or new filter, which ends the subscription.
+	// Generation is the version of the replication point. It changes with each reset, skip or new filter, which ends
+	// the subscription.
 	Generation Position
-	Reader     Reader // zero without a point, and in a group
+	Reader     Reader // identifies the subscriber in commits; zero without a point, and in a group
 	Filtered   bool   // the point has a filter, so offsets may be missing
 	Paused     string // why the point delivers no messages now
 }

@@ -7,8 +7,9 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Relatives returns the corrections of the messages, and the origins of the dead letters that the messages correct, as far as
-// Learn has seen them. These have payloads of their own, but mostly the same data, so they have to be added as well.
+// Relatives returns the messages that Learn found to be tied to the erased ones by a correction (an edited redrive of a
+// dead letter): their corrections, and the originals that they correct. These have separate payloads with mostly the
+// same data, so the caller must add them to the erasure.
 func (s *Subject) Relatives() []eventstore.MessageID { return s.relatives }
 
 func (s *Subject) learnRelatives(kind eventstore.Kind, e *wire.Event) {

@@ -5,11 +5,12 @@ import (
 	"leat/eventstore/wire"
 )
 
-// In a queue with keyConcurrency, message.delivered records the last routing key that a claim has served, so that the
-// next claim continues after it. A claim for several consumers writes that key into the event of each, so an event can
-// have the key of a message that it does not name. All events of a claim therefore lose their key together.
+// In a queue with keyConcurrency, message.delivered records the last routing key served by a claim (one operation that
+// leases messages to consumers), so that the next claim continues after it. A claim for several consumers writes that
+// key into each consumer's event, so an event can hold the key of a message that it does not list. An erasure therefore
+// removes the key from all events of a claim.
 
-// claim identifies the events of one claim, which share their channel and time.
+// claim identifies the message.delivered events written by one dequeue operation. They share their channel and time.
 type claim struct {
 	channel string
 	micros  int64
@@ -17,13 +18,13 @@ type claim struct {
 
 func claimOf(e *wire.Event) claim { return claim{e.Channel, e.At.UnixMicro()} }
 
-// recentClaims is the minimum number of claims that a Subject remembers, in case a later event of the same claim names
-// an erased message.
+// recentClaims is the minimum number of claims (dequeue operations) that a Subject remembers, in case a later event of
+// the same claim delivers an erased message.
 const recentClaims = 10_000
 
 type claims struct {
-	erased        map[claim]bool     // claims that delivered an erased message
-	recent, older map[claim][]*event // the events of other claims, in two generations
+	erased        map[claim]bool     // dequeue operations that delivered an erased message
+	recent, older map[claim][]*event // two-generation cache of delivery events not yet tied to an erased message
 }
 
 func keyedDelivery(e *wire.Event) bool {

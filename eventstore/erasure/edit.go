@@ -22,7 +22,7 @@ const (
 	OpContentType Op = "contentType" // resets the content type
 	OpHeaders     Op = "headers"     // removes the headers of copies
 	OpKeys        Op = "keys"        // empties the routing keys of the copies at Indexes
-	OpData        Op = "data"        // replaces what the data has at Path by Value, or removes it
+	OpData        Op = "data"        // sets the JSON value at Path in the event's data to Value, or removes it
 	OpItems       Op = "items"       // sets the items at Indexes of the array at Path to null
 	OpMembers     Op = "members"     // removes the members at Indexes of the object at Path, if it still has Size members
 )
@@ -136,7 +136,7 @@ func KeysOf(e *wire.Event) []string {
 	return keys
 }
 
-// decode returns a JSON value with its numbers as they are written, or nil if it is none.
+// decode parses JSON, keeping the exact text of numbers. It returns nil for invalid JSON.
 func decode(raw []byte) (value any) {
 	decoder := json.NewDecoder(bytes.NewReader(raw))
 	decoder.UseNumber()
@@ -165,7 +165,7 @@ func at(value any, path ...string) any {
 	return value
 }
 
-// text returns a string, the digits of a number, or "".
+// text returns a decoded JSON string or number as text, and "" for any other value.
 func text(value any) string {
 	if n, ok := value.(json.Number); ok {
 		return n.String()
@@ -194,7 +194,8 @@ func namesOf(value any) []string {
 	return slices.SortedFunc(maps.Keys(object), func(a, b string) int { return cmp.Or(len(a)-len(b), cmp.Compare(a, b)) })
 }
 
-// appendJSONB writes a decoded value as PostgreSQL writes a jsonb, because seals cover that text.
+// appendJSONB formats a decoded value exactly as PostgreSQL prints a jsonb, because the log's hash chain covers that
+// text.
 func appendJSONB(b []byte, value any) []byte {
 	switch v := value.(type) {
 	case map[string]any:

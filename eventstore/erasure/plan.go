@@ -16,21 +16,21 @@ import (
 // Plan is what an erasure has to do besides removing payloads and headers.
 type Plan struct {
 	Edits   []Edit
-	Renames []Rename // the same changes, for the read models
+	Renames []Rename // values to replace in the read models, to match the edited events
 	Sealed  []string // the fields that old seals keep, such as "routing keys"
-	Live    []string // the schedules that still have an erased message
+	Live    []string // schedules whose current definition still contains an erased message
 }
 
 // Rename is a value that a read model has to replace.
 type Rename struct {
-	Table   string               `json:"table"` // dedup, producers, sequences, points or configuration
+	Table   string               `json:"table"` // the read model: dedup, producers, sequences, points or configuration
 	Channel string               `json:"channel,omitempty"`
 	Old     string               `json:"old"`
 	New     string               `json:"new"`
 	Message eventstore.MessageID `json:"message,omitempty"`
 }
 
-// erasedText replaces a text that must not be empty.
+// erasedText is the placeholder for an erased text field that must not be empty.
 const erasedText = "erased"
 
 // The field names used in Plan.Sealed.
@@ -67,7 +67,8 @@ func (s *Subject) Names() []string {
 	return names
 }
 
-// Plan plans the edits. A name without a pseudonym is replaced by a constant.
+// Plan computes the event edits that the erasure needs. An identifier that is missing from pseudonyms is replaced by a
+// constant.
 func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	p := &planner{
 		Subject: s, pseudonyms: pseudonyms, keys: s.Keys(), sealedKeys: s.SealedKeys(), places: map[Place]*Message{},
@@ -87,7 +88,8 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.sealed)), Live: s.schedules.stillLive()}
 }
 
-// plan plans the edits of one event. Failures and circuits need no case of their own.
+// plan adds the edits that the erasure needs in one event. Failure and circuit breaker events are handled generically,
+// so the switch has no case for them.
 //
 // kinds: texts + members - settles - circuit.opened + message.delivered
 func (p *planner) plan(e *event) {
@@ -129,7 +131,8 @@ func (p *planner) plan(e *event) {
 	p.forgetKeys(e)
 }
 
-// edit adds edits of an event, and reports whether its seal allows them.
+// edit adds edits of an event to the plan. It returns false and adds none if they would break a hash chain seal from an
+// earlier release.
 func (p *planner) edit(e *event, field string, edits ...Edit) bool {
 	if e.sealed {
 		p.sealed[field] = true
@@ -191,7 +194,7 @@ func (p *planner) copied(e *event) {
 			p.edit(e, fieldKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: keyed})
 		}
 	}
-	// An event's copies share its headers, so these must stay while any copy is not erased.
+	// All copies in one message.copied event share its headers, so the headers must stay until every copy is erased.
 	left := slices.ContainsFunc(e.origins, func(id eventstore.MessageID) bool {
 		_, erased := p.origins[id]
 		return !erased
@@ -201,7 +204,7 @@ func (p *planner) copied(e *event) {
 	}
 }
 
-// indexed removes the versions of messages that lose their key.
+// indexed edits a stream.indexed event: it clears the per-key version of each message whose routing key is erased.
 func (p *planner) indexed(e *event) {
 	var unkeyed []int
 	first := number(at(e.data, "offset"))
@@ -229,8 +232,8 @@ func (p *planner) paused(e *event, channel string, path ...string) {
 	}
 }
 
-// eachKey visits the routing keys in an event's circuit or stream version state, with the edits that remove them. A
-// member of keyVersions comes without edits.
+// eachKey visits each routing key in the circuit breaker state or per-key stream versions that an event records, with
+// the edits that would remove it. Keys in the keyVersions object are visited without edits.
 func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	if e.key != "" && e.ids == nil {
 		edits := []Edit{{Op: OpRoutingKey}}
@@ -295,8 +298,8 @@ func (s *Subject) eachProducer(e *event, visit func(channel string, path ...stri
 	}
 }
 
-// spareSealedProducers does not rename a producer that appears in an event under an old seal, because its state must
-// not be split between two names.
+// spareSealedProducers exempts a producer from pseudonymization if it appears in an event that an earlier release has
+// sealed against edits. Otherwise its state would be split between two names.
 func (p *planner) spareSealedProducers(e *event) {
 	p.eachProducer(e, func(channel string, path ...string) {
 		if k := (Key{channel, text(at(e.data, with(path, "producer")...))}); e.sealed && p.producers[k] {
@@ -317,7 +320,7 @@ func (p *planner) producer(e *event, channel string, path []string) {
 
 func (p *planner) pseudonym(name string) string { return cmp.Or(p.pseudonyms[name], pseudonymPrefix) }
 
-// rowsOf returns the rows of a table, if the event is a page of its snapshot.
+// rowsOf returns the rows of a catalog table, if the event holds a page of that table's snapshot.
 func rowsOf(e *event, table string) []any {
 	if e.kind != eventstore.CatalogSnapshot || at(e.data, "table") != table {
 		return nil

@@ -25,15 +25,15 @@ type scheduled struct {
 	channel string
 	headers map[string]any
 	since   eventstore.Position
-	listed  bool // it occurs in a configuration, from which the schedule may have diverged
+	listed  bool // found in an applied configuration, from which the actual schedule may differ
 	edits   []Edit
 }
 
 // schedules decides which definitions are erased: those that the selection matches, and those that have published
 // one of the messages. The current definition of a schedule stays, because the schedule needs it.
 type schedules struct {
-	runs   map[eventstore.Position]string // the schedule of each message
-	live   map[string]*scheduled          // nil: the schedule was deleted
+	runs   map[eventstore.Position]string // name of the schedule that published each message
+	live   map[string]*scheduled          // current definition of each schedule; nil if it was deleted
 	erased map[definition]bool
 }
 
@@ -125,7 +125,7 @@ func (s *Subject) definitions(e *event) (all []*scheduled) {
 	return all
 }
 
-// configurationOf returns where an event has the data of config.applied.
+// configurationOf returns the JSON path at which an event holds an applied configuration (the data of config.applied).
 func configurationOf(e *event) (path []string, ok bool) {
 	if rowsOf(e, "configuration") != nil {
 		return []string{"rows", "0", "data"}, true
@@ -206,8 +206,8 @@ func (c *schedules) stillLive() (names []string) {
 	return names
 }
 
-// files returns the digests of the configuration files that contain an erased definition. They could be used to confirm
-// a guess of it.
+// files returns the digests of the configuration files that contain an erased schedule definition. The digests must be
+// erased too, because they could confirm a guess of the erased content.
 func (c *schedules) files(s *Subject) map[string]bool {
 	c.choose(s)
 	digests := map[string]bool{}

@@ -30,7 +30,7 @@ type Message struct {
 	ID      eventstore.MessageID `json:"id"`
 	Key     string               `json:"key"`
 	Version int64                `json:"version"` // the key's version in a versioned stream; otherwise -1
-	Sealed  bool                 `json:"sealed"`  // a seal of an earlier release prevents erasing its routing key
+	Sealed  bool                 `json:"sealed"`  // its routing key cannot be erased without breaking an earlier release's hash chain
 }
 
 // event is what a Subject keeps of an event that it may have to edit.
@@ -43,21 +43,21 @@ type event struct {
 	sealed   bool
 
 	ids, origins []eventstore.MessageID
-	typed        bool // it has a content type
-	overlaid     bool // its copies have headers of their own
+	typed        bool // the event has a content type
+	overlaid     bool // the event's message copies add headers to those of their originals
 }
 
 // Subject collects all data that belongs to the messages of an erasure. Feed it the messages' own events before the
 // events that refer to them, as log order does. Irrelevant or repeated events are harmless.
 type Subject struct {
 	selection Selection
-	origins   map[eventstore.MessageID]bool // true: is being erased; false: was erased before
+	origins   map[eventstore.MessageID]bool // true: the message is being erased now; false: an earlier erasure removed it
 	messages  map[eventstore.MessageID]*Message
 	events    map[eventstore.Position]*event
 	channels  map[string]string // maps channel IDs to names, if the events identify channels by name
 	held      map[Key]bool
 	producers map[Key]bool
-	sequences map[Key]bool // values of Stream-Seq
+	sequences map[Key]bool // values of the Durable Streams header Stream-Seq to erase
 	schedules schedules
 	claims    claims
 	relatives []eventstore.MessageID
@@ -98,7 +98,8 @@ func (s *Subject) ErasedBefore(ids ...eventstore.MessageID) {
 // Has reports whether a message or a copy is being erased.
 func (s *Subject) Has(id eventstore.MessageID) bool { return s.origins[id] || s.messages[id] != nil }
 
-// Learn takes note of an event. sealed says that a seal of an earlier release keeps it from being edited.
+// Learn records what an event holds about the messages being erased. sealed means that the event cannot be edited,
+// because an earlier release's hash chain covers it.
 func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	kind := eventstore.Kind(e.Kind)
 	if kind == eventstore.MessageDelivered {
@@ -205,7 +206,8 @@ func (s *Subject) Blame(e *wire.Event) {
 	}
 }
 
-// Hold keeps a routing key in circuits and in the versions of a stream, because other messages depend on them.
+// Hold exempts a routing key from erasure in circuit breaker state and per-key stream versions, because other messages
+// still depend on that state.
 func (s *Subject) Hold(k Key) { s.held[k] = true }
 
 // Holds reports whether Hold was called for a key.
@@ -244,7 +246,8 @@ func (s *Subject) Keys() map[Key]bool {
 	return keys
 }
 
-// Producers returns the producers marked by Blame. The name "" stands for a channel's Stream-Seq.
+// Producers returns the producers that Blame has marked for erasure. The name "" stands for a channel's Stream-Seq
+// value, the writer sequence of Durable Streams.
 func (s *Subject) Producers() []Key {
 	all := slices.AppendSeq([]Key{}, maps.Keys(s.producers))
 	for k := range s.sequences {
@@ -263,8 +266,8 @@ func (s *Subject) Failures() (positions []eventstore.Position) {
 	return positions
 }
 
-// SealedKeys returns the routing keys that cannot be erased from circuit or stream state, because an old seal covers
-// them. Later events must keep such a key too, or they could no longer clear that state.
+// SealedKeys returns the routing keys that cannot be erased from circuit or stream state without breaking an earlier
+// release's hash chain. Later events must keep such a key too, or they could no longer clear that state.
 func (s *Subject) SealedKeys() map[Key]bool {
 	keys := map[Key]bool{}
 	for _, e := range s.events {

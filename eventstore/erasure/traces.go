@@ -17,11 +17,11 @@ type Traces struct {
 
 // The bits of Traces.Topics. Archives store them.
 const (
-	topicChannels  = 1 << iota // maps a channel's name to its ID, or deletes a channel
-	topicSchedules             // declares or deletes a schedule
-	topicProducers             // a snapshot of producers
-	topicPoints                // the state of points that a failure has paused
-	topicReaders               // the failure of a projection or a log mirror, which may quote any event
+	topicChannels  = 1 << iota // the event maps a channel's name to its ID, or deletes a channel
+	topicSchedules             // the event declares or deletes a schedule
+	topicProducers             // the event holds a snapshot of stream producers
+	topicPoints                // the event holds the state of replication points paused by a failure
+	topicReaders               // the event holds a projection or log mirror error, which may quote any event
 )
 
 // TracesOf returns the Traces of an event.
@@ -57,14 +57,15 @@ func (t *Traces) addKey(key string) {
 	}
 }
 
-// traceState adds the Traces of an event that holds a part of the catalog, or the state that retention has left.
+// traceState adds to t the search attributes of an event that holds catalog data, or the state saved when retention
+// dropped older events.
 func (s *Subject) traceState(t *Traces, e *event) {
 	s.eachKey(e, func(k Key, _ ...Edit) { t.addKey(k.Name) })
 	for _, d := range s.definitions(e) {
 		t.addKey(d.key)
 		t.Topics |= topicSchedules
 	}
-	_, configured := configurationOf(e) // a configuration also lists the digests of earlier files
+	_, configured := configurationOf(e) // any configuration may need an edit, as it lists the digests of earlier files
 	paused := func(point any) bool { return stopped.MatchString(text(at(point, "paused"))) }
 	for topic, has := range map[uint]bool{
 		topicSchedules: configured || e.kind == eventstore.ScheduleDeclared,
@@ -84,7 +85,7 @@ func (s *Subject) Traces() Traces {
 	t, keys, streams := Traces{Topics: topicReaders}, map[string]bool{}, map[string]bool{}
 	if key := s.selection.RoutingKey; key != nil && *key != "" {
 		keys[*key] = true
-	} else if key != nil || s.selection.Headers != nil { // the selected schedules cannot be found by routing key
+	} else if key != nil || s.selection.Headers != nil { // with no routing key to search for, all schedule events must be read
 		t.Topics |= topicSchedules
 	}
 	for _, m := range s.messages {

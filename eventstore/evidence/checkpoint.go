@@ -13,7 +13,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// restoredFrom begins the extension line of a checkpoint that names the previous origin.
+// restoredFrom is the prefix of the optional checkpoint line that gives the log's name (C2SP origin) before the last
+// restore.
 const restoredFrom = "restored-from "
 
 // ErrUnknownKey is the error for a checkpoint that no trusted key has signed.
@@ -24,13 +25,14 @@ type Checkpoint struct {
 	Origin   string        `json:"origin"`                 // names the log; a restore begins a new one
 	Size     int64         `json:"size"`                   // number of events
 	Root     domain.Digest `json:"root"`                   // hash of the tree
-	Previous string        `json:"restoredFrom,omitempty"` // the origin before the last restore
+	Previous string        `json:"restoredFrom,omitempty"` // the log's name before the last restore
 }
 
-// Sign returns the checkpoint as a signed note. Each key signs under its own name, and under that of the origin.
+// Sign returns the checkpoint as a signed note. Each key signs twice: under its own name, and under the log's name
+// (Origin).
 func (c Checkpoint) Sign(keys Keys) (string, error) {
 	signers, err := keys.signers()
-	if err == nil { // WithOrigin needs valid keys
+	if err == nil { // call WithOrigin only after the keys have been validated
 		signers, err = keys.WithOrigin(c.Origin).signers()
 	}
 	if err != nil {

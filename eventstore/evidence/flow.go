@@ -18,8 +18,8 @@ import (
 // FlowProofFormat is the Format of a FlowProof.
 const FlowProofFormat = "leat-flow-proof-1"
 
-// FlowProof shows that messages have caused each other. It is a Proof for each family in the flow, and states no edge
-// itself: the verifier reads them from the sealed events.
+// FlowProof proves a flow: messages that have caused one another. It holds a Proof for each family (a message with its
+// copies and corrections). The causal links are not listed: the verifier derives them from the proven events.
 type FlowProof struct {
 	Format    string   `json:"format"`
 	Truncated bool     `json:"truncated,omitempty"`
@@ -53,7 +53,8 @@ type VerifiedMessage struct {
 	CopyOf    domain.MessageID   `json:"copyOf,omitempty"` // for a copy, its origin
 	Corrects  domain.MessageID   `json:"corrects,omitempty"`
 	CausedBy  []domain.MessageID `json:"causedBy,omitempty"`
-	// An erasure has rewritten the field with Corrects and CausedBy. They were sealed with the erasure, not with the publish.
+	// Rewritten means that an erasure has edited the event field that holds Corrects and CausedBy. Their values are
+	// then proven only as of the erasure, not as of the publish.
 	Rewritten bool `json:"rewritten,omitempty"`
 	// The proof withholds the field that holds Corrects and CausedBy, so the message may have unlisted causes.
 	Withheld bool `json:"withheld,omitempty"`
@@ -114,8 +115,8 @@ func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.Messa
 	return flow, flow.extend(prove)
 }
 
-// Verify verifies each proof as Proof.Verify does, that all are of one log, and that their events connect each family
-// with the first one.
+// Verify checks each proof as Proof.Verify does. It also checks that all come from one log, and that their events
+// causally link each proof's messages to those of the first proof.
 func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, error) {
 	if p.Format != FlowProofFormat {
 		return VerifiedFlow{}, fmt.Errorf("the proof has the format %q, not %q", p.Format, FlowProofFormat)
@@ -157,7 +158,8 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 	return flow, nil
 }
 
-// erasuresSince counts an erasure once, although it may be in the proofs of several families.
+// erasuresSince counts the erasures logged after the Merkle tree had the given size. One that appears in several proofs
+// counts once.
 func (p *FlowProof) erasuresSince(size int64) int {
 	erasures := map[int64]bool{}
 	for _, proof := range p.Proofs {
@@ -177,7 +179,8 @@ type part struct {
 	parents  map[domain.MessageID]domain.MessageID // parent of each copy that was not made directly from its origin
 }
 
-// unsignedPart reads a proof's family without checking the signature, for the proof's creator, who has no key.
+// unsignedPart extracts a proof's messages and their links without checking the signature, because the proof's creator
+// has no verification key.
 func (p *Proof) unsignedPart() (part, error) {
 	checkpoint, err := ParseCheckpoint(p.Checkpoint)
 	if err != nil {
@@ -187,7 +190,7 @@ func (p *Proof) unsignedPart() (part, error) {
 	return partOf(p, events), err
 }
 
-// partOf reads the members of a family from its verified events.
+// partOf builds a family (a message with its copies and corrections) from a proof's verified events.
 func partOf(proof *Proof, events []VerifiedEvent) part {
 	all := make([]*wire.Event, len(events))
 	for i := range events {
@@ -236,7 +239,7 @@ func (p part) mark(shown map[domain.MessageID]bool) {
 	}
 }
 
-// names returns the messages of a part, and those that they have edges to.
+// names returns the IDs of the messages in this part of the flow, and of the messages that they refer to.
 func (p part) names() []domain.MessageID {
 	ids := []domain.MessageID{p.proof.MessageID}
 	for _, m := range p.messages {
@@ -245,7 +248,8 @@ func (p part) names() []domain.MessageID {
 	return slices.DeleteFunc(ids, func(id domain.MessageID) bool { return id == 0 })
 }
 
-// connectedParts reports for each part whether edges lead to it from the first one, in either direction.
+// connectedParts reports for each part (a message with its copies and corrections) whether it is reachable from the
+// first part, following causal links in either direction.
 func connectedParts(parts []part) []bool {
 	naming := map[domain.MessageID][]int{}
 	for i, p := range parts {

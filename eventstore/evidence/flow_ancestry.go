@@ -39,7 +39,7 @@ func directLine(parts []part) (relatives int, missing []domain.MessageID) {
 		}
 	}
 	ancestors, descendants := up.reach(parts[0].proof.MessageID), down.reach(parts[0].proof.MessageID)
-	others := map[domain.MessageID]bool{} // parts of a very large family overlap
+	others := map[domain.MessageID]bool{} // a set, because a message with very many copies may appear in several proofs
 	for _, p := range parts {
 		if slices.ContainsFunc(p.messages, func(m VerifiedMessage) bool { return ancestors[m.MessageID] || descendants[m.MessageID] }) {
 			continue

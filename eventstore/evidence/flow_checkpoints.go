@@ -10,14 +10,14 @@ import (
 	"leat/eventstore/domain"
 )
 
-// The broker may seal the log between the proofs of two families. Their checkpoints then differ, and signatures alone do not
-// show that both are of one history.
+// The broker may sign a new checkpoint while the proofs of a flow's messages are being collected. The proofs then have
+// different checkpoints, and signatures alone do not show that these belong to the same log history.
 
 // Extension is a consistency proof between two checkpoints of a FlowProof.
 type Extension struct {
 	Checkpoint  string   `json:"checkpoint"`
 	Since       int64    `json:"since"`       // size of the earlier checkpoint
-	Consistency [][]byte `json:"consistency"` // RFC 6962 consistency proof from that size
+	Consistency [][]byte `json:"consistency"` // RFC 6962 consistency proof, starting at the earlier checkpoint's tree size
 }
 
 // extraExtensions is how many new checkpoints may appear while a flow's consistency proofs are being collected.

@@ -105,7 +105,7 @@ func (k Keys) WithOrigin(origin string) Keys {
 		_, _, encoded := keyParts(key)
 		_, hash, _ := keyParts(publicKey(origin, encoded))
 		alias := privatePrefix + origin + "+" + hash + "+" + encoded
-		if _, err := note.NewSigner(alias); err == nil && !slices.Contains(all, alias) { // not every origin can name a key
+		if _, err := note.NewSigner(alias); err == nil && !slices.Contains(all, alias) { // skip the alias if the log's name is not a valid key name
 			all = append(all, alias)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // ProofFormat is the Format of a Proof.
 const ProofFormat = "leat-proof-1"
 
-// Proof shows that the events of a message's family are in the log.
+// Proof shows that the events of a message, its origin, copies and corrections are in the log.
 type Proof struct {
 	Format      string           `json:"format" doc:"leat-proof-1"`
 	MessageID   domain.MessageID `json:"messageId"`
@@ -148,7 +148,7 @@ func (e *VerifiedEvent) Names(id domain.MessageID) bool {
 	return slices.Contains(e.Messages, id) || slices.ContainsFunc(e.Ranges, func(r [2]domain.MessageID) bool { return r[0] <= id && id <= r[1] })
 }
 
-// open puts the fields back into the event, and computes its leaf.
+// open rebuilds the full event from the fields that the proof lists separately, and computes its Merkle leaf.
 func (e *ProofEvent) open(records *tree.Segment) (v VerifiedEvent, err error) {
 	v.Event = e.Event
 	if err := tree.CheckTimes(&v.Event); err != nil {

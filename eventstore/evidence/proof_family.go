@@ -22,7 +22,8 @@ func rewritesOf(data []byte) ([]tree.Rewrite, error) {
 	return record.Rewrites, err
 }
 
-// records collects the rewrites of the proof's log.resealed events, which are verified like all others.
+// records collects the field changes by erasures that the proof's log.resealed events record. Those events are verified
+// like all others in the proof.
 func (p *Proof) records() (*tree.Segment, error) {
 	var all tree.Stored
 	for i := range p.Events {
@@ -48,7 +49,7 @@ func checkFamily(id domain.MessageID, events []VerifiedEvent) error {
 	for _, e := range all {
 		belongs := relatives.Concerns(e)
 		if e.Kind == resealed {
-			rewrites, _ := rewritesOf(e.Data) // an unreadable record is rejected as unrelated
+			rewrites, _ := rewritesOf(e.Data) // if the data cannot be parsed, the event is rejected as unrelated to the message
 			belongs = slices.ContainsFunc(rewrites, func(r tree.Rewrite) bool { return rewritten[r.Position] })
 		}
 		if !belongs {

@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// receiptText returns the text that a receipt signs. It cannot be mistaken for a checkpoint, whose second line is a
-// number, so neither signature can be reused for the other.
+// receiptText returns the text that an erasure receipt signs. It cannot be mistaken for a checkpoint, whose second line
+// is a number, so neither signature can be reused for the other.
 func receiptText(file domain.Digest) string {
 	return fmt.Sprintf("leat-erasure-receipt-1\nsha256 %s\n", file)
 }
@@ -30,7 +30,8 @@ func (k Keys) Receipt(file domain.Digest) (string, error) {
 	return string(signed), err
 }
 
-// CheckReceipt verifies that a receipt is about a file. Unless t is nil, a trusted key must have signed it.
+// CheckReceipt verifies that an erasure receipt names the archive file with this checksum. Unless t is nil, a trusted
+// key must have signed it.
 func (t *Trusted) CheckReceipt(receipt string, file domain.Digest) error {
 	receipt = normalized(receipt)
 	if text, _, _ := strings.Cut(receipt, "\n\n"); normalized(text) != receiptText(file) {

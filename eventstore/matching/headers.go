@@ -16,7 +16,8 @@ import (
 // keysHeader holds further routing keys, from AMQP's CC and BCC.
 const keysHeader = "amqp-keys"
 
-// valuesHeader holds the form in which AMQP exchanges compare some headers, such as bytes that are text.
+// valuesHeader names the header with alternative encodings of other headers' values, such as a byte array as text. AMQP
+// exchanges match on those encodings.
 const valuesHeader = "amqp-values"
 
 // Headers are the decoded headers of a message.
@@ -26,8 +27,8 @@ type Headers struct {
 	values map[string]any
 }
 
-// ParseHeaders decodes an empty text or a valid JSON object. Unless a Rule needs the values, it does so only if they may
-// hold routing keys.
+// ParseHeaders decodes headers, which must be empty or a valid JSON object. If needed is false (no Rule uses the
+// values), it skips decoding unless they may hold additional routing keys.
 func ParseHeaders(raw []byte, needed bool) Headers {
 	if !needed && !bytes.Contains(raw, []byte(keysHeader)) && !bytes.Contains(raw, []byte(`\u`)) {
 		return Headers{}

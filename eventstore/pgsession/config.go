@@ -17,14 +17,16 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// defaultApplication lets leat_core.fence tell this release from earlier ones, whose sessions have the earlierApplications.
+// defaultApplication is the application_name of this release's sessions. It differs from earlierApplications, so that
+// leat_core.fence can refuse writes from outdated brokers.
 const defaultApplication = "leat/6"
 
 var earlierApplications = []string{"leat", "leat/3", "leat/4", "leat/5"}
 
 // Config describes connections to one database. Change it only before the first connection.
 type Config struct {
-	// Pool is the configuration for pgx. Its BeforeConnect and ConnConfig.AfterConnect pin the settings.
+	// Pool is the configuration for pgx. Its BeforeConnect and ConnConfig.AfterConnect hooks enforce Leat's session
+	// settings.
 	Pool *pgxpool.Config
 
 	pins     settings
@@ -36,7 +38,7 @@ type Config struct {
 	probing sync.Mutex
 
 	writes    bool     // connections must go to a primary
-	primaries sync.Map // see primaryOf
+	primaries sync.Map // tracks the current primary for each list of hosts; see primaryOf
 }
 
 // Parse reads a URL or a keyword/value string, which may have the parameters of pgx and its pool. Of several hosts, it
@@ -87,7 +89,7 @@ func parse(url string) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw, err := pgconn.ParseConfig(url) // still has the parameters that pgx and the pool consume
+	raw, err := pgconn.ParseConfig(url) // unlike pgxpool.ParseConfig, this keeps the pgx and pool parameters of the URL
 	if err != nil {
 		return nil, err
 	}
@@ -107,7 +109,7 @@ func parse(url string) (*Config, error) {
 	return c, err
 }
 
-// Set pins another setting, or changes the value of one. name is a lower-case constant.
+// Set adds or changes a PostgreSQL setting that is enforced on every connection. name is a lower-case constant.
 func (c *Config) Set(name, value string) { c.pins[name] = value }
 
 // Connect opens a single connection with an application_name.
@@ -139,16 +141,17 @@ func (c *Config) Replication(application string) *pgconn.Config {
 type route int
 
 const (
-	direct    route = iota // it owns the session, unless it finds a pooler
-	dedicated              // it owns the session, even through a proxy
-	shared                 // it has a session for one transaction at a time
+	direct    route = iota // the connection has its own server session, unless a pooler is detected
+	dedicated              // the connection has its own server session, even through a proxy
+	shared                 // a pooler lends the connection a server session for each transaction
 )
 
 var errPooler = errors.New("found a connection pooler; the next connection adapts to it")
 
 func (c *Config) pin(way route) pgconn.AfterConnectFunc {
 	return func(ctx context.Context, conn *pgconn.PgConn) error {
-		// The pool connects without a deadline. A busy pooler may queue the first query.
+		// Set a timeout, because the pool connects without a deadline. It is generous, because a busy pooler may queue
+		// the first query.
 		ctx, cancel := context.WithTimeout(ctx, max(c.Pool.ConnConfig.ConnectTimeout, IdleTimeout))
 		defer cancel()
 		pins, pooled, err := c.pins.resolve(ctx, conn)
@@ -165,11 +168,12 @@ func (c *Config) pin(way route) pgconn.AfterConnectFunc {
 	}
 }
 
-// adapt prepares a new connection for the pooler, if there is one, and watches it for silence.
+// adapt configures a new connection for the pooler, if there is one, and enables the detection of silently dropped
+// connections.
 func (c *Config) adapt(config *pgx.ConnConfig) {
 	pooled := c.preamble.Load() != nil
-	// In exec mode, pgx writes batches directly, bypassing the wrapped frontend. The mode chosen here needs no named
-	// statements either.
+	// Avoid pgx's exec mode, whose batches bypass Leat's connection wrapper, and avoid named prepared statements behind
+	// a pooler. The mode cache_describe has neither problem.
 	if pooled && !c.prepares || config.DefaultQueryExecMode == pgx.QueryExecModeExec {
 		config.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
 	}

@@ -58,6 +58,6 @@ func keep(_ *pgconn.PgConn, err *pgconn.PgError) bool {
 // the outcome is not known.
 func closeIfUnreplicated(conn *pgconn.PgConn, notice *pgconn.Notice) {
 	if notice.Routine == "SyncRepWaitForLSN" {
-		_ = conn.Close(context.Background()) // it only fails if the connection is lost
+		_ = conn.Close(context.Background()) // Close fails only if the connection is already lost
 	}
 }

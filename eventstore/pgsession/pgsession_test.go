@@ -60,7 +60,7 @@ func hostile(t *testing.T) string {
 	return dbtest.URL(pool)
 }
 
-// requirePinned checks each way in which pgx begins a transaction, also after errors.
+// requirePinned checks that Leat's session settings apply however pgx begins a transaction, also after errors.
 func requirePinned(t *testing.T, pool *pgxpool.Pool) {
 	t.Helper()
 	for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeCacheDescribe, pgx.QueryExecModeSimpleProtocol} {
@@ -224,7 +224,7 @@ func TestMalformedURLsKeepTheirPassword(t *testing.T) {
 	}
 }
 
-// BenchmarkPinning compares a trivial statement on a plain pool and on a pinned one.
+// BenchmarkPinning compares a trivial statement on a plain pool and on one that enforces Leat's session settings.
 func BenchmarkPinning(b *testing.B) {
 	direct := dbtest.URL(dbtest.NewEmpty(b))
 	pooled := dbtest.PgBouncer(b, direct, "transaction") + "&default_query_exec_mode=cache_describe"

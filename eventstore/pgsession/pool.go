@@ -32,7 +32,7 @@ func Open(ctx context.Context, url string) (*pgxpool.Pool, error) {
 // Limit is the connection limit that leaves the least room.
 type Limit struct {
 	Name string // the limit's name, for error messages
-	Free int32  // connections that it still allows
+	Free int32  // connections still available under this limit
 }
 
 const usedSQL = `-- pgsession.used

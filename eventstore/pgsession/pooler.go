@@ -13,14 +13,15 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// preamble pins the settings for one transaction, in each of PostgreSQL's query protocols.
+// preamble holds the statements that apply Leat's session settings to one transaction, in each of PostgreSQL's query
+// protocols.
 type preamble struct {
-	// simple takes no snapshot, so a BEGIN after it can still choose its isolation level. pgx sends BEGIN as a simple
-	// query, except in Batch.BeginTx.
+	// simple applies the session settings in the simple query protocol. It takes no snapshot, so a BEGIN after it can
+	// still choose its isolation level. pgx sends BEGIN as a simple query, except in Batch.BeginTx.
 	simple     string
-	statements int32 // number of statements in simple
-	// extended has two statements and no Sync, so it shares the transaction of what follows. SET LOCAL would log a
-	// warning here.
+	statements int32 // number of setup statements sent ahead of a simple-protocol query
+	// extended applies the session settings in the extended query protocol. It has two statements and no Sync, so it
+	// shares the transaction of the request that follows. It avoids SET LOCAL, which would log a warning here.
 	extended []byte
 }
 
@@ -40,7 +41,8 @@ func (c *Config) setPreamble(pins settings) (err error) {
 // header is the size of a protocol message's type and length. The length counts itself, but not the type.
 const header = 5
 
-// vacuum cannot share a transaction with other statements.
+// vacuum matches VACUUM statements. No settings are prepended to them, because they cannot share a transaction with
+// other statements.
 var vacuum = regexp.MustCompile(`(?i)^(\s|--.*\n)*vacuum\b`)
 
 // pooledWire sits between pgx and a pooler. It sends the preamble with each request that begins a transaction, and
@@ -53,9 +55,9 @@ type pooledWire struct {
 	preamble *atomic.Pointer[preamble]
 
 	idle    atomic.Bool  // the next request begins a transaction
-	pending atomic.Int32 // statements of the preamble that have not completed
+	pending atomic.Int32 // injected setup statements that have not completed yet
 	left    int          // unread bytes of the current message
-	hidden  bool         // whether that message responds to the preamble
+	hidden  bool         // the current message responds to an injected statement, so pgx must not see it
 }
 
 func newPooledWire(r io.Reader, w io.Writer, p *atomic.Pointer[preamble]) *pooledWire {
@@ -106,7 +108,7 @@ func (w *pooledWire) next() error {
 	}
 	w.hidden = false
 	switch head[0] {
-	case 'Z': // ReadyForQuery; after an error, the rest of the preamble was skipped
+	case 'Z': // ReadyForQuery; after an error, the server skips the remaining injected statements
 		if head, err = w.r.Peek(header + 1); err != nil {
 			return err
 		}

@@ -38,9 +38,9 @@ type place struct {
 type primary struct {
 	mu      sync.Mutex
 	started string    // the start time of the server, which identifies it
-	since   time.Time // when a connection first reached it
-	place   place     // where the latest connection reached it
-	links   []*link   // the connections to it, and to earlier primaries
+	since   time.Time // when a connection first reached the current primary
+	place   place     // host and address of the latest connection to the primary
+	links   []*link   // connections to the current primary and to earlier ones
 }
 
 // primaryOf returns the state for the hosts of a connection. Copies of a pool's configuration share their Config, and
@@ -54,7 +54,7 @@ func (c *Config) primaryOf(config *pgconn.Config) *primary {
 type link struct {
 	began    time.Time
 	sever    context.CancelFunc // closes the sockets, and refuses new ones
-	replaced atomic.Bool        // it was severed, because another server has become the primary
+	replaced atomic.Bool        // the connection was closed because another server has become the primary
 	open     atomic.Bool        // the connection is established, and the fields below no longer change
 
 	place   place
@@ -68,14 +68,14 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 	l = &link{began: time.Now(), sever: sever}
 	known, hosts := c.primaryOf(config), endpoints(config)
 	var last place
-	if c.writes { // among replicas, the order of the URL is a preference
+	if c.writes { // only writers try the last primary first; replica connections keep the URL's order
 		last = known.lastPlace()
 		tryFirst(config, last.endpoint)
 	}
 	resolved := map[string][]string{}
 	lookup, dial, timeout := config.LookupFunc, config.DialFunc, config.ConnectTimeout
 	config.LookupFunc = func(ctx context.Context, host string) ([]string, error) {
-		ctx, cancel := context.WithTimeout(ctx, max(timeout, defaultConnectTimeout)) // pgx resolves all hosts before it tries one
+		ctx, cancel := context.WithTimeout(ctx, max(timeout, defaultConnectTimeout)) // limit each DNS lookup, because pgx resolves all hosts before it tries any
 		defer cancel()
 		ips, err := lookup(ctx, host)
 		resolved[host] = ips
@@ -92,7 +92,7 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 		}
 		conn, err := dial(ctx, network, address)
 		if err == nil {
-			context.AfterFunc(alive, func() { _ = conn.Close() }) // it may be closed already
+			context.AfterFunc(alive, func() { _ = conn.Close() }) // ignore the error: the socket may be closed already
 		}
 		return conn, err
 	}
@@ -105,8 +105,8 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 	}
 }
 
-// checkCancel looks for another primary if a cancel request has got no response. Requests with short deadlines, such as
-// the pool's pings, never wait long enough to cause a probe themselves.
+// checkCancel looks for a new primary if a cancel request got no response. Requests with short deadlines, such as the
+// pool's pings, need this: they end before the regular check for a hung server would start.
 func (c *Config) checkCancel(l *link) {
 	if l.isClosed() || !c.probing.TryLock() {
 		return
@@ -137,13 +137,14 @@ func (p *primary) reached(l *link) {
 	p.links = append(slices.DeleteFunc(p.links, (*link).isClosed), l)
 	if l.session.started != p.started {
 		if l.began.Before(p.since) {
-			return // a slow connection may have reached the earlier primary
+			return // this connection began before the last failover, so its server may be the old primary
 		}
 		p.started, p.since = l.session.started, time.Now()
 	}
 	p.place = l.place
 	for _, old := range p.links {
-		// If a pooler now routes to the new primary, it does so for its existing clients too.
+		// Close connections to an earlier primary, except those through the pooler that just reached the new one: it
+		// reroutes its existing clients too.
 		if old.session.started != p.started && (old.session.pid != nil || old.place != p.place) {
 			old.replaced.Store(true)
 			old.sever()

@@ -45,7 +45,7 @@ func poolOver(t *testing.T, login *pgx.ConnConfig, first, second *dbtest.Proxy, 
 	pool, err := pgxpool.NewWithConfig(t.Context(), config.Pool)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
-	t.Cleanup(first.Cut) // pgx would wait for the end of a silent connection
+	t.Cleanup(first.Cut) // close the unresponsive connections, or pgx would wait for them during cleanup
 	return pool, &attempts
 }
 
@@ -82,7 +82,7 @@ func TestRequestsLeaveAHungPrimary_System(t *testing.T) {
 	dbtest.Promote(t, standby)
 	short, stop := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer stop()
-	require.Error(t, failFast.Ping(short)) // its cancel request gets no response, which is the third pool's only hint
+	require.Error(t, failFast.Ping(short)) // this pool notices the failover only because its cancel request gets no response
 	for range waiting {
 		err := <-failures
 		require.ErrorContains(t, err, "another server has become the primary")

@@ -66,7 +66,7 @@ func (c *Config) probe(s session) verdict {
 		batch              pgx.Batch
 		sameServer, atWork bool
 	)
-	batch.Queue(`select set_config('role', 'none', true)`) // a role that the login acts as cannot see its wait events
+	batch.Queue(`select set_config('role', 'none', true)`) // revert to the login role, since another role cannot see the login's wait events
 	batch.Queue(workingSQL, s.pid, s.standby, s.started, c.timeout.probeEvery/2).QueryRow(func(row pgx.Row) error {
 		return row.Scan(&sameServer, &atWork)
 	})

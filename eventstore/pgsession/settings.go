@@ -61,7 +61,7 @@ var tunable = settings{
 	"random_page_cost": "1.1",
 }
 
-// takeSettings returns the settings to pin, and removes them from the startup parameters.
+// takeSettings returns the session settings to enforce, and removes them from the startup parameters.
 func takeSettings(params map[string]string) settings {
 	pins := maps.Clone(required)
 	maps.Copy(pins, tunable)
@@ -90,12 +90,14 @@ func (s settings) join(format, separator string) string {
 // Unlike SET TRANSACTION, this form does not warn outside a transaction block. It also lasts for one transaction.
 const readCommitted = `set transaction_isolation = 'read committed'`
 
-// reset_val is the configured value, whatever the session has set.
+// durability selects the configured synchronous_commit, raising off to on. It reads reset_val, which ignores what the
+// session has set.
 const durability = `coalesce(nullif(s.reset_val, 'off'), 'on')
 from pg_catalog.pg_settings s
 where s.name = 'synchronous_commit'`
 
-// A standby refuses queries under a serializable default.
+// inspection reads a new session's identity and settings. It switches to read committed first, because a standby
+// refuses queries if the default is serializable.
 const inspection = `-- pgsession.inspect
 set local statement_timeout = 0; ` + readCommitted + `;
 select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'),
@@ -130,7 +132,8 @@ const durabilitySQL = `-- pgsession.durability
 select s.setting, ` + durability
 
 // FollowDurability returns a periodic task that renews the pool's connections after a configuration reload has changed
-// synchronous_commit. Without it, the pinned value would hide a stricter one until the connections expire.
+// synchronous_commit. Each connection fixes that setting when it opens, so it would otherwise ignore a stricter value
+// until it expires.
 func FollowDurability(pool *pgxpool.Pool) func(context.Context) error {
 	var last string
 	return func(ctx context.Context) error {

@@ -29,16 +29,16 @@ const (
 	errReplaced  silenceError = "and another server has become the primary, or this one has restarted"
 )
 
-// watchSilence makes one new connection fail its request if the request or the response was lost. A proxy can drop a
-// connection and still acknowledge its packets. A deadline alone could not tell that from a long statement, so it only
-// applies while the server cannot be asked.
+// watchSilence makes a new connection fail its request if the request or the response was lost, as when a proxy drops
+// the connection but still acknowledges packets. A deadline cannot tell that from a long statement, so it asks the
+// server about the session, and falls back on a deadline only if it cannot ask.
 func (c *Config) watchSilence(config *pgconn.Config, pooled bool) {
 	var wire *watchedWire
 	link, established := c.followPrimary(config)
 	build, pin := config.BuildFrontend, config.AfterConnect
 	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
 		wire = &watchedWire{r: r, w: w, config: c, link: link}
-		wire.checking.Store(true) // until the connection is established, the connect timeout applies instead
+		wire.checking.Store(true) // suppress liveness checks while connecting, when the connect timeout applies
 		return build(wire, wire)
 	}
 	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
@@ -130,11 +130,11 @@ func (w *watchedWire) schedule() {
 	}
 }
 
-// wait is what the checks know about one Read.
+// wait is the state that the liveness checks keep about one blocked Read.
 type wait struct {
 	read    uint64
-	since   time.Time // when it was first seen, or the server was last known to be at work or to wait for data
-	suspect bool      // the last probe found the session abandoned
+	since   time.Time // when the blocked Read was first seen, or the server last seen busy or awaiting data
+	suspect bool      // the last probe found the server session idle or gone
 }
 
 func (w *watchedWire) checkLater(last wait, after time.Duration) {
@@ -172,7 +172,7 @@ func (w *watchedWire) check(last wait) {
 }
 
 func (w *watchedWire) probe(last wait) verdict {
-	w.config.probing.Lock() // one extra connection at a time
+	w.config.probing.Lock() // serialize probes, because each opens an extra connection
 	defer w.config.probing.Unlock()
 	if w.reads.Load() != last.read || w.link.replaced.Load() {
 		return unknown

@@ -46,7 +46,7 @@ func watchedAt(t *testing.T, server *pgx.ConnConfig, parameters string, blindFor
 	conn, err := pool.Acquire(t.Context())
 	require.NoError(t, err)
 	t.Cleanup(conn.Release)
-	t.Cleanup(proxy.Cut) // pgx would wait for the end of a silent connection
+	t.Cleanup(proxy.Cut) // close the unresponsive connections, or pgx would wait for them during cleanup
 	return conn.Conn(), proxy
 }
 
@@ -173,7 +173,7 @@ func (c trickling) Write(data []byte) (int, error) {
 	if _, err := c.Conn.Write(data[:100]); err != nil {
 		return 0, err
 	}
-	time.AfterFunc(c.delay, func() { _, _ = c.Conn.Write(rest) }) // the query reports a failure
+	time.AfterFunc(c.delay, func() { _, _ = c.Conn.Write(rest) }) // ignore the error: a failed write makes the test's query fail
 	return len(data), nil
 }
 
@@ -196,7 +196,7 @@ func TestSlowUploadStays(t *testing.T) {
 
 const copySQL = `create temporary table numbers (n integer); copy numbers from stdin`
 
-// emptySource calls itself before it reports its end.
+// emptySource is an io.Reader that calls the function and then returns io.EOF.
 type emptySource func()
 
 func (s emptySource) Read([]byte) (int, error) {

@@ -19,18 +19,19 @@ const (
 // Scan remembers how much of the log a periodic scan has covered. The zero value has covered nothing.
 // It is not safe for concurrent use.
 type Scan struct {
-	covered int64     // the settled position before the last scan
+	covered int64     // position up to which all appends had ended before the last scan
 	began   time.Time // start of the last scan
 }
 
-// An open transaction keeps the settled position below the last one, so the scans continue until it has ended.
+// stillSQL checks whether the log is unchanged since the last scan. An append whose transaction is still open counts as
+// a change, so scans continue until it ends.
 const stillSQL = `-- eventstore.still
 select s.last_value = $1, case when s.last_value = $1 then $1 else leat_core.settled_position() end
 from leat.position_seq s`
 
-// Due reports whether a scan of so many items can find something new. It cannot if no position was drawn since the
-// last scan, and every earlier one was settled by then. After true, the caller scans in a later statement, and calls
-// Reset if that fails. If the database does not respond, the scan is due.
+// Due reports whether a scan of the given number of items could find something new. It cannot if no log position was
+// allocated since the last scan, and all earlier appends had ended by then. After true, the caller scans in a later
+// statement, and calls Reset if that fails. If the database does not respond, the scan is due.
 func (s *Scan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
 	var (
 		still   bool

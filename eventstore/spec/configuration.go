@@ -34,7 +34,7 @@ const (
 	ActionCreate = "create"
 	ActionChange = "change"
 	ActionDelete = "delete"
-	ActionKeep   = "keep" // the configuration does not list the thing any more, and nothing happens to it
+	ActionKeep   = "keep" // the object is no longer in the configuration, but is left as it is
 )
 
 // Change is a part of a Plan.

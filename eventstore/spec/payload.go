@@ -22,7 +22,7 @@ func Payload(payload json.RawMessage, payloadBase64 []byte, contentType string) 
 	var field, rule string
 	switch {
 	case payload != nil && payloadBase64 != nil:
-		if sameValue(payload, payloadBase64) { // a received message that is passed on
+		if sameValue(payload, payloadBase64) { // a client that forwards a received message may send both fields
 			return payloadBase64, contentType, nil
 		}
 		field, rule = "payloadBase64", "and payload cannot be given together, unless they have the same JSON"

@@ -58,7 +58,8 @@ func policyFields(t reflect.Type, group PolicyField) (fields []PolicyField) {
 	return fields
 }
 
-// splitDefault takes the default out of a description. In "default 0s: never", the explanation stays.
+// splitDefault splits a field's description into its text and its default value. For "default 0s: never", the text
+// keeps "0s: never".
 func splitDefault(doc string) (rest, value string) {
 	m := statedDefault.FindStringSubmatch(doc)
 	switch {

@@ -45,7 +45,7 @@ type member struct {
 	spec.PolicyField
 	Name, JSON string
 	Selector   string // Go selector of the value in the generated struct
-	Type, Wire string // its type in the Go struct and in the JSON struct
+	Type, Wire string // the field's type in the Go struct and in the JSON struct
 	Members    []member
 }
 
@@ -83,5 +83,6 @@ func (m member) Of(kind string) bool { return slices.Contains(m.For, kind) }
 
 func (m member) QueueOnly() bool { return !m.Of("stream") && !m.Of("exchange") }
 
-// Optional reports whether some channels that have the enclosing struct lack the member.
+// Optional reports whether the policy field applies to only some of the channel kinds that its enclosing struct applies
+// to.
 func (m member) Optional() bool { return !m.Of("queue") || m.Of("stream") != m.Of("exchange") }

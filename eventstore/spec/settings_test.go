@@ -8,7 +8,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// Otherwise each plan of a configuration would report a change.
+// A schedule that sets both payload and payloadBase64 must equal its stored form, or every configuration plan would
+// report a change.
 func TestScheduleWithBothPayloadFieldsEqualsTheStoredOne(t *testing.T) {
 	t.Parallel()
 	file := []byte("[ 1 ]\n")

@@ -89,7 +89,7 @@ func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 	)
 	_, err = pgx.ForEachRow(rows, []any{&n, &contentType, &headers, &payload, &causes}, func() error {
 		if n != done+1 {
-			return nil // the copy before has no content, so the page ends there
+			return nil // no content was returned for an earlier copy, so the page ends before that copy
 		}
 		m := b.page.Messages[b.copies[done].index]
 		m.ContentType = b.texts.contentType(contentType)

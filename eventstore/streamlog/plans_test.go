@@ -19,7 +19,8 @@ import (
 	"leat/replication"
 )
 
-// What pages contain is tested with their readers: TestReader in replication, and TestStreamMessages in queries.
+// The contents of stream pages are tested in the packages that use them: TestReader in replication, and
+// TestStreamMessages in queries.
 func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
 }

@@ -55,7 +55,7 @@ type Page struct {
 	Messages []*eventstore.StreamMessage // consecutive messages, starting at the cursor
 	First    *eventstore.Offset          // the stream's first offset; nil if there are no rows or no stream
 	Bytes    int                         // the sum of the messages' Size
-	Batches  []Batch                     // the rows of the copies among the messages, in order
+	Batches  []Batch                     // the message.copied events that the page's copies come from, in order
 }
 
 // Batch is one message.copied event, which holds several messages.
@@ -65,9 +65,9 @@ type Batch struct {
 	At       time.Time
 }
 
-// Read reads messages from the cursor up to an offset, and moves the cursor. The page ends once it has about so many bytes of
-// payloads and headers, and may end earlier. It has no messages if the row is not visible yet. Read reads a row of copies
-// as a whole if the size allows, to read the row's lists only once.
+// Read reads messages from the cursor up to an offset, and moves the cursor. The page ends once its payloads and
+// headers reach about the byte limit, and may end earlier. It is empty if the next message's event is not visible yet.
+// If the size allows, a batch of copies is read whole, so that its arrays are fetched only once.
 func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offset, bytes int) (p Page, err error) {
 	if c.position != 0 {
 		p, err = readRows(ctx, conn, c, below, bytes)
@@ -75,7 +75,8 @@ func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offs
 			return p, err
 		}
 	}
-	// The row lies beyond the span, or its position is not known.
+	// Look up the next message's event by offset, because its log position is unknown or beyond the range just
+	// searched.
 	found, err := locate(ctx, conn, c.Channel, c.Next)
 	if err != nil || !found.ok {
 		return Page{}, err
@@ -264,7 +265,7 @@ func (b *builder) take() error {
 		b.page.Bytes += m.Size()
 		b.cursor.row, b.cursor.position = b.cursor.Next, r.position+1
 	}
-	return nil // The row lies before the cursor, or after a gap that has to be filled first.
+	return nil // skip a row before the cursor, or one that would leave a gap in the offsets
 }
 
 // takeBatch adds the messages of a row of copies to the page.

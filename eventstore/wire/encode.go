@@ -50,7 +50,7 @@ type encoder struct {
 }
 
 type rawValue struct {
-	begin int // place of the null in the text
+	begin int // byte offset of the raw value's null placeholder in the output
 	value []byte
 }
 
@@ -67,7 +67,7 @@ var encoders = sync.Pool{New: func() any {
 		return err
 	}
 	e.options = json.JoinOptions(
-		jsontext.AllowInvalidUTF8(true), // the library writes a replacement character
+		jsontext.AllowInvalidUTF8(true), // invalid UTF-8 is written as U+FFFD instead of causing an error
 		jsonv1.OmitEmptyWithLegacySemantics(true),
 		json.Deterministic(true),
 		json.WithMarshalers(json.MarshalToFunc(raw)),

@@ -68,7 +68,8 @@ func age(ctx context.Context, pool *pgxpool.Pool, partitions int) error {
 // agedEnv names the environment variable with the number of partitions that the databases of New begin with.
 const agedEnv = "LEAT_TEST_AGED"
 
-// makeAged makes the template for agedEnv. It deletes the channels of Age, so that a test finds only its own.
+// makeAged creates the template database with a long log, for LEAT_TEST_AGED. It deletes the channels that Age
+// declared, so that a test finds only its own.
 func (e *environment) makeAged(ctx context.Context) error {
 	partitions, err := strconv.Atoi(os.Getenv(agedEnv))
 	if err != nil {
@@ -106,7 +107,7 @@ func BlockPartition(t testing.TB, pool *pgxpool.Pool, n int) (release func()) {
 
 // Cost is what a statement takes of the database. Unlike time, it does not depend on the machine.
 type Cost struct {
-	Locks  int // the most that a transaction holds after the statement, including those of planning
+	Locks  int // most locks held after any run of the statement, including those taken for planning
 	Blocks int // blocks that an execution reads, excluding planning
 }
 

@@ -42,7 +42,7 @@ type environment struct {
 	err      error
 	server   *pgserver.Server // nil when URLEnv is set
 	dir      string
-	admin    *pgxpool.Pool // connected to another database than the template
+	admin    *pgxpool.Pool // pool for creating and dropping databases; not connected to the template
 	template string
 	aged     string // a copy of the template with a long log; "" without agedEnv
 }
@@ -113,8 +113,8 @@ func NewURL(t testing.TB) (*pgxpool.Pool, string) {
 // URL returns the libpq URL of a database that New made.
 func URL(pool *pgxpool.Pool) string { return pool.Config().ConnString() }
 
-// SmallPool returns the URL with a pool size for a broker that serves one test. Its tasks all start at once, each in
-// a new session, and preparing a session takes longer than many tests.
+// SmallPool adds a small pool size to the database URL of a test broker. Otherwise the broker's tasks, which all start
+// at once, would each open a session, and preparing a session takes longer than many tests.
 func SmallPool(address string) string {
 	separator := "?"
 	if strings.Contains(address, "?") {
@@ -172,7 +172,7 @@ func (e *environment) migrate(ctx context.Context, pool *pgxpool.Pool) error {
 	if _, err := migrations.Run(ctx, pool, e.functions...); err != nil {
 		return fmt.Errorf("migrate the template: %w", err)
 	}
-	// Tests name the default roles, also on a server that has the databases of other tests.
+	// Force the default role names, which tests hard-code, even if other test databases on the server already use them.
 	if err := migrations.SetRolePrefix(ctx, pool, migrations.DefaultRolePrefix); err != nil {
 		return err
 	}

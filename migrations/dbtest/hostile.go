@@ -55,8 +55,8 @@ func MakeHostile(t testing.TB, pool *pgxpool.Pool) {
 
 func hostile() bool { return os.Getenv(HostileEnv) != "" }
 
-// PoolConfig is pgxpool.ParseConfig for tests. The pool pins its settings as a broker's does, except that its transactions
-// may stay open, and that its sessions have the name dbtest unless the URL has another one.
+// PoolConfig is pgxpool.ParseConfig for tests. The pool enforces the same session settings as a broker's, except that
+// idle transactions do not time out, and that application_name defaults to dbtest.
 func PoolConfig(url string) (*pgxpool.Config, error) {
 	config, err := pgsession.Parse(url)
 	if err != nil {

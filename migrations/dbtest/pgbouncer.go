@@ -52,7 +52,7 @@ func PgBouncer(t testing.TB, database, mode string) string {
 		cmd.Args = append(cmd.Args, "-u", "nobody")
 	}
 	require.NoError(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test's context has killed it
+	t.Cleanup(func() { _ = cmd.Wait() }) // ignore the error: PgBouncer was killed when the test's context ended
 	pooled := fmt.Sprintf("postgres://%s@/%s?host=%s&port=6432", url.User(server.User), server.Database, url.QueryEscape(dir))
 	require.Eventually(t, func() bool {
 		conn, err := pgconn.Connect(t.Context(), pooled)

@@ -37,7 +37,7 @@ func NewProxy(t testing.TB, network, address string) *Proxy {
 	p.accepts.Go(func() { p.accept(t.Context()) })
 	t.Cleanup(func() {
 		_ = listener.Close()
-		p.accepts.Wait() // no connection comes after this
+		p.accepts.Wait() // wait for the accept loop to end, so that no new connection can appear
 		p.Cut()
 		for _, c := range p.broken {
 			c.close()
@@ -83,7 +83,7 @@ func (p *Proxy) Silence() {
 	}
 }
 
-// Speak passes new connections on again. The silent ones stay silent.
+// Speak undoes Silence for new connections. Connections that were already silenced keep dropping traffic.
 func (p *Proxy) Speak() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -97,14 +97,14 @@ func candidates(ctx context.Context) []string {
 		dirs = append(dirs, strings.TrimSpace(string(out)))
 	}
 	for _, pattern := range []string{
-		"/usr/lib/postgresql/*/bin", // Debian, Ubuntu
+		"/usr/lib/postgresql/*/bin", // install location on Debian and Ubuntu
 		"/usr/pgsql-*/bin",          // PGDG packages for Red Hat
-		"/usr/local/pgsql/bin",      // built from source
+		"/usr/local/pgsql/bin",      // default install location of a source build
 		"/opt/homebrew/opt/postgresql@*/bin",
 		"/usr/local/opt/postgresql@*/bin",
 		"/home/linuxbrew/.linuxbrew/opt/postgresql@*/bin",
 		"/Applications/Postgres.app/Contents/Versions/*/bin",
-		"/usr/libexec/postgresql*", // Alpine
+		"/usr/libexec/postgresql*", // install location on Alpine Linux
 	} {
 		// The only error is a malformed pattern.
 		matches, _ := filepath.Glob(pattern)
@@ -152,7 +152,7 @@ func firstNumber(s string) int {
 	if end := strings.IndexFunc(s, func(r rune) bool { return r < '0' || r > '9' }); end >= 0 {
 		s = s[:end]
 	}
-	// A number with too many digits is not a version.
+	// Ignore the error: only a number too long to be a version can cause one.
 	n, _ := strconv.Atoi(s)
 	return n
 }

@@ -39,7 +39,8 @@ type cluster struct {
 	account   account // the user that runs the server
 	noSync    bool    // for tests, whose data need not survive a power cut
 
-	// handle is dir, opened, if the account cannot enter a parent of dir.
+	// handle is an open descriptor of the data folder. It is set if the server's OS user cannot enter a parent folder,
+	// and so cannot use the path.
 	handle *os.File
 }
 
@@ -101,8 +102,7 @@ func (c *cluster) checkAccess(ctx context.Context, bin binaries) error {
 	return err
 }
 
-// command prepares a program of PostgreSQL that runs as the account. Paths in args must
-// come from seen.
+// command prepares a PostgreSQL program to run as the server's OS user. Paths in args must be translated with c.seen.
 func (c *cluster) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = serverEnv()
@@ -167,7 +167,8 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 	if c.noSync {
 		args = append(args, "--no-sync")
 	}
-	// See process.run for why the thread is locked. If initdb is told to exit, it cleans up after itself.
+	// Stay on one OS thread, because the kernel sends the parent-death signal when the forking thread ends (see
+	// process.run). On that signal, initdb cleans up after itself.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := c.command(ctx, bin.path("initdb"), args...)
@@ -228,7 +229,7 @@ func (c *cluster) makeSocketDir() error {
 	for _, parent := range parents {
 		dir := filepath.Join(parent, name)
 		err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700))
-		if err != nil { // another user has this folder
+		if err != nil { // another user owns a folder with this name, so use a random name
 			dir, err = os.MkdirTemp(parent, "leat-")
 		}
 		if err != nil {

@@ -40,7 +40,7 @@ func lockFolder(c *cluster) (*folderLock, error) {
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, errors.Join(fmt.Errorf("lock %s: %w", file.Name(), err), file.Close())
 		}
-		owner := firstNumber(string(text)) // 0 if the owner has not written it yet
+		owner := firstNumber(string(text)) // the lock holder's pid, or 0 if it has not written it yet
 		return nil, errors.Join(&LockedError{Dir: c.dir, PID: owner}, file.Close())
 	}
 	return &folderLock{file}, c.account.own(file.Name())

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	sigFast      = syscall.SIGINT  // end sessions, checkpoint, exit
-	sigImmediate = syscall.SIGQUIT // exit, recover at the next start
+	sigFast      = syscall.SIGINT  // PostgreSQL's fast shutdown: end sessions, checkpoint, exit
+	sigImmediate = syscall.SIGQUIT // PostgreSQL's immediate shutdown: exit now, recover at the next start
 )
 
 // process is a server process from its start to its end.
@@ -52,7 +52,7 @@ func (p *process) run(started chan<- error, out, in *os.File, log *slog.Logger) 
 	defer runtime.UnlockOSThread()
 	defer out.Close()
 	err := p.cmd.Start()
-	// The child has its own copy of the pipe's end. This copy would keep the log open.
+	// Close the parent's write end of the log pipe, or the reader would never see EOF. The child has its own copy.
 	err = errors.Join(err, in.Close())
 	started <- err
 	if err != nil {

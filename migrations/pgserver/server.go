@@ -50,7 +50,7 @@ type Server struct {
 	closing  chan struct{} // closed by Stop, ends Run
 	stopOnce sync.Once
 	stopErr  error
-	failure  atomic.Pointer[error] // see Failure
+	failure  atomic.Pointer[error] // why the server exited; nil while it is running
 
 	mu       sync.Mutex // guards the next fields; held while the child is replaced
 	child    *process
@@ -87,8 +87,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	// This comes before any file is written. So nothing remains on a machine without
-	// PostgreSQL.
+	// Look for the binaries before writing any file, so that nothing is left behind on a machine without PostgreSQL.
 	s.bin, err = findBinaries(ctx, s.cfg.BinDir, s.cluster.pgdata, s.cluster.major)
 	if err != nil {
 		return err
@@ -228,8 +227,7 @@ func (s *Server) startChild(ctx context.Context) error {
 	return s.waitReady(ctx, child)
 }
 
-// settings are the fixed settings that no file may change, and then the settings of the
-// caller.
+// settings returns the fixed server settings, which no configuration file may change, overlaid with Config.Settings.
 func (s *Server) settings(ctx context.Context) map[string]string {
 	all := map[string]string{
 		"port":                    strconv.Itoa(s.port),

@@ -12,6 +12,6 @@ func space(dir string) (total, free int64, err error) {
 	if err := syscall.Statfs(dir, &disk); err != nil {
 		return 0, 0, fmt.Errorf("look at the disk of %s: %w", dir, err)
 	}
-	used := disk.Blocks - disk.Bfree // the rest of the disk may be kept for root
+	used := disk.Blocks - disk.Bfree // the total is used + available, which leaves out the blocks reserved for root
 	return int64(used+disk.Bavail) * disk.Bsize, int64(disk.Bavail) * disk.Bsize, nil
 }

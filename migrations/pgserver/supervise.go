@@ -17,7 +17,7 @@ const (
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = 10 * time.Second
 
-	// After this time, a server counts as steady, and its next restart is quick.
+	// A server that has run for this long counts as stable, so its next restart has only a short delay.
 	steadyAfter = time.Minute
 
 	// Time for a fast shutdown, before it becomes an immediate one. A fast shutdown writes
@@ -103,8 +103,7 @@ func (s *Server) restartChild(ctx context.Context, dead *process) error {
 func (s *Server) Stop(ctx context.Context) error {
 	s.stopOnce.Do(func() {
 		close(s.closing)
-		// Closing this channel also ends startChild, which holds mu while it waits for the
-		// server.
+		// Closing s.closing also ends startChild, which holds mu while it waits for the server.
 		s.stopChild(ctx, s.current())
 		s.stopErr = s.release()
 		s.log.Info("stopped PostgreSQL", "data", s.cfg.DataDir)
@@ -193,7 +192,7 @@ func (c *cluster) orphan() int {
 	}
 	first, _, _ := strings.Cut(string(text), "\n")
 	pid, err := strconv.Atoi(strings.TrimSpace(first))
-	// The file stays after a crash, and another program may have the pid by now.
+	// The pid file stays after a crash, and another program may have the pid by now.
 	if err != nil || pid <= 1 || !runsIn(pid, c.pgdata) {
 		return 0
 	}

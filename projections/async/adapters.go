@@ -24,16 +24,16 @@ type batch struct {
 type target struct {
 	Projection
 	generation int
-	done       eventstore.Position // last position that it has applied
+	done       eventstore.Position // the last log position that this generation of the projection has applied
 	failed     error               // the error from the first event after position done
 }
 
 // outcome is what the runner learns from one transaction of the subscriber.
 type outcome struct {
-	fetched bool   // nextSQL has returned its row
+	fetched bool   // the query that chooses the next batch (nextSQL) has returned its row
 	batch   *batch // nil: there is nothing to do
 	more    bool   // there is more to do after the batch
-	retired bool   // there are rows of retired generations to remove
+	retired bool   // replaced generations of a projection still have rows to delete
 	problem error
 }
 
@@ -48,18 +48,18 @@ func (l *outcome) fail(err error) {
 // query failed.
 type schema struct{ runner *runner }
 
-// nextSQL chooses the next batch for generations in one state, and locks their rows. So only one
-// broker at a time handles a generation, and the commands of control.go wait for the end of the
-// batch. Generations at the same position share a batch. If they are at different positions, the
-// batch is for the generation that has waited longest.
+// nextSQL chooses the next batch for the projection generations in one state (live or building), and locks their rows.
+// So only one broker at a time handles a generation, and the commands of control.go wait for the end of the batch.
+// Generations at the same position share a batch. If they are at different positions, the batch is for the generation
+// that has waited longest.
 //
-// Without generations, there is nothing to do now: there are no new events, another transaction
-// handles a batch, or the generations were stopped or have failed. A later statement must read the
-// log, because this one does not see all events up to the settled position.
+// Without generations, there is nothing to do now: there are no new events, another transaction handles a batch, or the
+// generations were stopped or have failed. A later statement must read the log, because this one does not see all
+// events up to the settled position (up to which all writers have finished).
 const nextSQL = `-- async.next
 with settled as materialized (
     select leat_core.settled_position() as position
-    where exists (select from leat.projections p where p.state = $3 and p.name = any ($1)) -- most of the time nothing is being built
+    where exists (select from leat.projections p where p.state = $3 and p.name = any ($1)) -- skip if no projection is in this state, as is usual for the state building
 ), free as materialized (
     select p.name, p.generation, p.position, p.moved_at
     from leat.projections p
@@ -88,8 +88,8 @@ from (select) one
 left join settled s on true
 left join chosen c on true
 left join lateral (
-    -- The size counts from the first event, so a gap of positions before it does not make the batch
-    -- smaller. least ignores values that are null.
+    -- The batch size counts from the first event, so a gap of positions before it does not make the batch smaller.
+    -- least ignores values that are null.
     select greatest(c.position, least(s.position, c.next, (
         select e.position from leat_core.next_event(c.position + 1) e where e.position <= s.position) + $4 - 1)) as position
 ) e on true`
@@ -126,7 +126,7 @@ func (s schema) UnmarshalMessage(params wsql.UnmarshalMessageParams) (wsql.Row, 
 	return wsql.Row{Offset: int64(b.upTo), UUID: []byte(id), Msg: message.NewMessage(id, nil)}, nil
 }
 
-// SubscribeIsolationLevel is not used: beginner sets the level.
+// SubscribeIsolationLevel is not used: beginner.BeginTx sets the level.
 func (s schema) SubscribeIsolationLevel() sql.IsolationLevel { return sql.LevelReadCommitted }
 
 // SchemaInitializingQueries returns none, because migrations make the tables.

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Causes indexes the effects of each message, and counts between which channels they flow.
+// Causes is the projection that indexes which messages each message has caused, and counts them per pair of channels.
 type Causes struct{}
 
 // Name is "causes".

@@ -39,7 +39,8 @@ const failingKeysSQL = failingKeysHead + failingKeysTail
 // Callers may insert another condition on the event e between the head and the tail of this query.
 const failingKeysHead = failingKeysSelect + `leat.events e` + failingKeysWhere
 
-// failingKeysOfLog is failingKeysHead for a range of any length.
+// failingKeysOfLog is a variant of failingKeysHead that reads the log piece by piece, so it suits a range of any
+// length.
 const failingKeysOfLog = failingKeysSelect + `leat_core.walk($q$
         select e.position, e.channel_id, e.at, e.kind, e.actor, e.data, e.message_ids, e.message_ranges from leat.events e
         where e.position >= $1 and e.position < $2 and e.message_ids is not null

@@ -18,7 +18,7 @@ type published struct {
 	Start   time.Time // when the messages become deliverable
 	Count   int64
 	IDs     []int64 // ids of messages in a queue; nil for other channels
-	Caused  bool    // some of them have causes
+	Caused  bool    // at least one of the messages names another message as its cause
 }
 
 const publishedSQL = `-- async.published
@@ -50,7 +50,7 @@ type batchEvent struct {
 	Reason   string // why the messages were dead-lettered or purged
 	Queue    bool   // false for a stream
 	Leaves   bool   // the messages leave their queue
-	Named    int    // number of messages in the list of the event
+	Named    int    // the length of the event's list of message IDs
 	IDs      []int64
 	Lows     []int64 // Lows and Highs are the first and the last ids of ranges of messages
 	Highs    []int64

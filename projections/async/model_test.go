@@ -336,8 +336,8 @@ func requireFailures(t testing.TB, pool *pgxpool.Pool, m *model) {
 	require.Equal(t, m.failures, got)
 }
 
-// requireDepths checks that the numbers of messages are those of the queues, and the sums of their changes. Without
-// messages, no rows about them are left.
+// requireDepths checks that the projected queue depths equal both the real depths and the sums of the per-minute
+// changes. No rows about messages may remain once the queues are empty.
 func requireDepths(t testing.TB, pool *pgxpool.Pool) {
 	t.Helper()
 	require.Empty(t, all[struct{ Wrong string }](t, pool, `

@@ -16,7 +16,7 @@ const blockSize = 4096
 // entry is a message in a queue.
 type entry struct {
 	start     int64 // microseconds since 1970; 0: the message has no latencies, because it had expired
-	leased    int64 // time of the last delivery, like start; 0: not known
+	leased    int64 // time of the last delivery, in microseconds since 1970; 0: unknown
 	delivered bool  // at least one delivery was counted
 	dead      bool
 }
@@ -33,7 +33,8 @@ type block struct {
 	changed bool
 }
 
-// pending are the blocks that a batch reads or changes.
+// pending caches the rows of leat.pending_messages that one batch of events reads or changes. Each row (a block) tracks
+// the messages still in a queue within a range of blockSize ids, for depth and latency statistics.
 type pending map[blockKey]*block
 
 func keyOf(channel eventstore.ChannelID, id int64) blockKey { return blockKey{channel, id / blockSize} }
@@ -46,7 +47,7 @@ func (p pending) want(channel eventstore.ChannelID, id int64) {
 	}
 }
 
-// put adds a message, or replaces what is known of it. m counts the change.
+// put adds a message, or replaces what is known of it. It records the change of the queue depth in m.
 func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry) {
 	b := p[keyOf(channel, id)]
 	if old, ok := b.entries[id]; ok {

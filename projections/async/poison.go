@@ -19,7 +19,7 @@ func (t *target) applyAll(ctx context.Context, tx pgx.Tx, all Range) (done event
 	if all.After >= all.UpTo {
 		return all.UpTo, nil, nil
 	}
-	// Everything up to lower is applied. The failing event is not after upper.
+	// Search for the failing event: all events up to lower are applied, and the failing one is at or before upper.
 	lower, upper, next := all.After, all.UpTo, all.UpTo
 	for {
 		part := all

@@ -23,7 +23,7 @@ type picky struct {
 	how     func(ctx context.Context, tx pgx.Tx) error
 }
 
-// Apply refuses a range with such a message, after it has written a part.
+// Apply fails, after a partial write, if the range has a message with the poison routing key.
 func (p picky) Apply(ctx context.Context, tx pgx.Tx, r async.Range) error {
 	if err := p.Statistics.Apply(ctx, tx, r); err != nil {
 		return err
@@ -37,7 +37,7 @@ func (p picky) Apply(ctx context.Context, tx pgx.Tx, r async.Range) error {
 	return err
 }
 
-// row is the row of a generation.
+// row is a row of leat.projections, which describes one generation of a projection.
 type row struct {
 	Generation     int
 	State          string
@@ -184,7 +184,7 @@ func TestStopAndStart(t *testing.T) {
 	require.Equal(t, "ann", recorded(t, pool, eventstore.ProjectionStopped)[0]["actor"])
 	require.Equal(t, "bob", recorded(t, pool, eventstore.ProjectionStarted)[0]["actor"])
 
-	// A generation that is built meanwhile stops, too.
+	// If a stopped projection is rebuilt, its new generation is stopped too.
 	_, err = s.Stop(t.Context(), "failures", "ann")
 	require.NoError(t, err)
 	for _, begins := range []bool{true, false} {
@@ -232,7 +232,7 @@ func TestRebuildLosesNothingInSilence(t *testing.T) {
 type slow struct {
 	async.Statistics
 	version int
-	from    int // the first generation that waits
+	from    int // Apply blocks for this generation of the projection and later ones
 	let     chan struct{}
 }
 

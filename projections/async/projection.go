@@ -25,8 +25,8 @@ type Projection interface {
 	Drop(ctx context.Context, tx pgx.Tx, generation int) (int64, error)
 }
 
-// Range is the events of the log after After, up to and including UpTo, for one generation.
-// All of them are settled.
+// Range is the events of the log after After, up to and including UpTo, for one generation. No open transaction can
+// still add an event to it.
 type Range struct {
 	Generation  int
 	After, UpTo eventstore.Position

@@ -19,9 +19,9 @@ const topic = "leat_events"
 const (
 	stepBegun     = "begun"   // the transaction has begun, and nothing was read
 	stepRead      = "read"    // the batch was chosen, and its rows are locked
-	stepApplied   = "applied" // the effects are written
-	stepMoving    = "moving"  // only the checkpoint is missing
-	stepMoved     = "moved"   // the checkpoint has moved, and nothing is committed
+	stepApplied   = "applied" // the batch's changes are written to the projection tables
+	stepMoving    = "moving"  // the batch is applied, and its checkpoint is about to be updated
+	stepMoved     = "moved"   // the checkpoint is updated, but the transaction has not committed yet
 	stepCommitted = "committed"
 )
 
@@ -36,8 +36,8 @@ const (
 type runner struct {
 	Config
 	state   string
-	wake    chan struct{} // signals that a reader waits
-	retired chan struct{} // signals that there are rows to remove
+	wake    chan struct{} // signals that a reader is waiting for the projections to catch up
+	retired chan struct{} // signals that a replaced generation of a projection has rows to delete
 
 	// Only the subscriber's goroutine uses these fields.
 	outcome *outcome
@@ -76,7 +76,8 @@ func (r *runner) run(ctx context.Context) error {
 	return nil
 }
 
-// handle handles a batch. It always acks: see batchTx.work.
+// handle applies a batch. It always acks, because a nack would only redeliver the batch in the same transaction (see
+// batchTx.work).
 func (r *runner) handle(msg *message.Message) error {
 	found, _ := wsql.TxFromContext(msg.Context())
 	t, ok := found.(*batchTx)
@@ -134,7 +135,7 @@ from failed f`
 // longestError is the length of a stored error in characters.
 const longestError = 1000
 
-// fail notes that the projection cannot apply the event after done.
+// fail records that the projection is stuck at the first event after position t.done.
 func (r *runner) fail(ctx context.Context, tx pgx.Tx, t *target) error {
 	r.Logger.Error("projection waits at an event that it cannot apply: retry or skip the event", "projection", t.Name(),
 		"generation", t.generation, "position", t.done+1, "error", t.failed)

@@ -49,7 +49,7 @@ func (c Config) withDefaults() Config {
 type Service struct {
 	cfg     Config
 	runners []*runner
-	retired chan struct{} // signals that there are rows to remove
+	retired chan struct{} // signals that a replaced generation of a projection has rows to delete
 }
 
 // New returns a Service. Call Run to start it.
@@ -141,7 +141,7 @@ func (s *Service) removeRetired(ctx context.Context) {
 		for more := true; more; {
 			var err error
 			if more, err = s.removeSome(ctx); err != nil && ctx.Err() == nil {
-				s.cfg.Logger.Debug("remove an old generation of a projection", "error", err) // the runner will signal again
+				s.cfg.Logger.Debug("remove an old generation of a projection", "error", err) // only log the error: the runner's next signal retries the removal
 			}
 		}
 	}

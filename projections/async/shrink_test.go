@@ -16,11 +16,12 @@ import (
 
 // Every table is in one of these three lists.
 var (
-	// Traffic fills these. The test shows that they shrink again.
+	// Tables that grow with traffic. The test checks that they shrink again.
 	shrinking = strings.Fields(`channel_flows channel_minutes checkpoint_runs circuits closed_partitions consumer_activity dedup events failing_keys
 		key_pages lanes message_causes pending_messages queue_runs republishes snapshot_chunks snapshots stream_spans`)
 
-	// These have a fixed number of rows for each object that exists now, or in all. A row of key_spans goes with its key_pages.
+	// Tables with a fixed number of rows, either in total or per existing object. A row of key_spans is deleted along
+	// with its key_pages.
 	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home key_spans lease_heartbeats
 		links log_begin log_origin mirrors notifications passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
 		route_versions schedules schema_versions sessions settled slow_commits sql_functions stream_heads streams tickets topology_writer unplaced users
@@ -40,7 +41,7 @@ var (
 	}
 )
 
-// trafficSQL leaves rows for keys, consumers and minutes that never come again.
+// trafficSQL generates traffic whose keys, consumers and minutes never recur, so it leaves rows that have to be pruned.
 const trafficSQL = `
 select leat.publish(c, 'x', '%[1]d/' || n, dedup_id => '%[1]d/' || n) from generate_series(1, 20) n, unnest('{q,s}'::text[]) c;
 select leat.publish('s', 'x', caused_by => array[leat.publish('s', 'x')]);
@@ -107,7 +108,7 @@ func TestEveryTableShrinks(t *testing.T) {
 		rests = append(rests, rest)
 	}
 	for _, table := range tables {
-		if table != "channel_minutes" && growing[table] == "" { // a new minute may have begun
+		if table != "channel_minutes" && growing[table] == "" { // channel_minutes may have grown because a new minute has begun
 			assert.LessOrEqual(t, rests[1][table], rests[0][table], table)
 		}
 	}

@@ -27,7 +27,7 @@ func (s *sketch) add(micros int64) error {
 	return s.of.Add(float64(max(micros, 0)) / 1e6)
 }
 
-// load parses the result of bytes.
+// load decodes a sketch that sketch.bytes has encoded.
 func (s *sketch) load(data []byte) error {
 	if len(data) == 0 {
 		return nil

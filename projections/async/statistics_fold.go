@@ -53,7 +53,7 @@ var counterOf = map[eventstore.Kind]counter{
 // minute holds a batch's increments to one row of leat.channel_minutes.
 type minute struct {
 	counts        [counters]int64
-	firstDelivery sketch // includes the row's stored sketch
+	firstDelivery sketch // latencies to the first delivery, including those already stored in the row
 	ack           sketch
 }
 
@@ -66,13 +66,13 @@ func (m *minute) holds(e entry, change int64) {
 	}
 }
 
-// span is a range of blocks of one channel.
+// span is a range of one channel's message blocks (rows of leat.pending_messages).
 type span struct {
 	channel   eventstore.ChannelID
 	low, high int64
 }
 
-// fold is a batch with the rows that it changes.
+// fold holds in memory the statistics rows that a batch of events changes.
 type fold struct {
 	minutes map[minuteKey]*minute
 	totals  totals

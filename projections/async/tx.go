@@ -20,10 +20,10 @@ type beginner struct {
 	runner *runner
 }
 
-// beginSQL begins the transaction of one batch. It is read committed, because events must be read in
-// a later snapshot than the settled position. A crash may lose its commit: then it loses the effects
-// and the checkpoint together. With the other settings, the planner reads the log by ranges of
-// positions, even without statistics, and compiles no plans (see migrations).
+// beginSQL begins the transaction of one batch. It is read committed, because events must be read in a later snapshot
+// than the one that found the settled position (up to which all writers have finished). A crash may lose its commit:
+// then it loses the effects and the checkpoint together. With the other settings, the planner reads the log by ranges
+// of positions, even without statistics, and compiles no plans (see migrations).
 const beginSQL = `begin isolation level read committed;
 set local synchronous_commit = off;
 set local enable_seqscan = off;

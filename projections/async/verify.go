@@ -39,7 +39,7 @@ with log as (` + failingKeysOfLog + failingKeysTail + `
 )` + differencesSQL
 
 const verifyConsumersSQL = `-- async.verifyConsumers
-with e as ( -- the first and the last time of each group
+with e as ( -- two rows per group of events, with its earliest and its latest time
     select *
     from leat_core.walk($q$
         select coalesce(x.channel_id, 0), left(coalesce(x.actor, ''), 200), x.kind, coalesce(x.data ->> 'reason', ''),

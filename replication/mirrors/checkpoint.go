@@ -16,7 +16,7 @@ type checkpoint struct {
 	epoch eventstore.Position
 	first int64   // lowest position to which the mirror may rewind
 	next  int64   // everything before this was copied to the target
-	ends  []int64 // the target's end offsets at that time; nil without a checkpoint
+	ends  []int64 // the target's end offsets when the checkpoint was saved; nil without one
 	lost  int64
 }
 
@@ -29,10 +29,11 @@ type state struct {
 	retained int64               // the source's first offset or position
 	restored eventstore.Position // the last log.restored event
 	last     checkpoint
-	own      bool // this declaration wrote the checkpoint
+	own      bool // the checkpoint is from the mirror's current declaration, not an earlier one
 }
 
-// The epoch of the log is the time of its last restore.
+// epochOfMirror selects the epoch of a mirror's source, which changes with each database restore. For a mirror of the
+// log, it is the time of the last restore.
 const epochOfMirror = `coalesce(
         (select leat_core.epoch_of(c.id, c.epoch) from leat.channels c where c.id = m.channel_id),
         (select (extract(epoch from h.restored_at) * 1000000)::bigint from leat.home h),
@@ -68,8 +69,9 @@ func (w *worker) load(ctx context.Context) (s state, err error) {
 	return s, nil
 }
 
-// next moves backwards only if it still equals $3, so that a concurrent skip is not undone. An offset from an earlier
-// epoch is not saved, because it may lie beyond messages that were published after a restore.
+// saveSQL stores a mirror's progress. The column next moves backwards only if it still equals $3, so that a concurrent
+// skip is not undone. An offset from before a database restore is not saved, because it could skip messages published
+// since.
 const saveSQL = `-- mirrors.save
 with moved as (
     update leat.mirrors m

@@ -24,7 +24,7 @@ func (k *kafkaTarget) readRetention(ctx context.Context) (time.Duration, error) 
 	}}
 	response, err := request.RequestWith(ctx, k.client)
 	if err != nil || len(response.Resources) != 1 {
-		return kafkaRetention, ctx.Err() // the client has retried, so the server lacks this request
+		return kafkaRetention, ctx.Err() // retries have failed, so assume that the server does not support this request
 	}
 	if err := kerr.ErrorForCode(response.Resources[0].ErrorCode); kerr.IsRetriable(err) {
 		return 0, err

@@ -116,7 +116,8 @@ func (k *kafkaTarget) lastRecords(ctx context.Context, starts []int64) ([]*kgo.R
 	group.SetLimit(8)
 	for i, p := range k.metadata.Partitions {
 		group.Go(func() (err error) {
-			// Transaction markers and aborted records may follow it, so the search goes back in growing steps.
+			// Transaction markers and aborted records may follow the last committed record, so search backwards in
+			// growing steps.
 			for to, step := ends[p.Partition], int64(16); to > starts[p.Partition] && records[i] == nil && err == nil; to, step = to-step, step*4 {
 				records[i], err = k.lastBetween(ctx, &p, max(to-step, starts[p.Partition]), to)
 			}
@@ -152,7 +153,7 @@ func (k *kafkaTarget) lastBetween(ctx context.Context, p *kmsg.MetadataResponseT
 			last = fetched.Records[len(fetched.Records)-1]
 		case next <= from && fetched.LastStableOffset < to:
 			return nil, fmt.Errorf("partition %d has an open transaction", p.Partition)
-		case next <= from: // compaction has removed the rest
+		case next <= from: // no progress: compaction has removed the remaining records
 			return last, nil
 		}
 		from = next

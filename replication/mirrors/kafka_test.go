@@ -143,7 +143,7 @@ func TestKafkaACLs(t *testing.T) {
 	require.Less(t, time.Since(last.Timestamp), kafkaRetention, "without DescribeConfigs, the retention is taken to be the default")
 }
 
-// All requests of a transaction belong to one protocol, although the server has both.
+// The mirror never mixes Kafka's two transaction protocols, even if the server supports both.
 func TestKafkaTransactionVersions(t *testing.T) {
 	t.Parallel()
 	kafka, address := fakeKafka(t)

@@ -29,8 +29,8 @@ type natsTarget struct {
 	stream jetstream.Stream
 	name   string
 	end    int64 // the stream's last sequence, which may exceed that of the last mirrored message
-	// NATS remembers the ids of purged messages for its duplicate window. Until then, ids have a suffix. The expected
-	// sequence still rejects real duplicates.
+	// Until refillUntil, message IDs get a suffix, because NATS remembers the IDs of purged messages for its duplicate
+	// window and would drop them when resent. The expected sequence still rejects real duplicates.
 	refillUntil time.Time
 	// chained makes each message of a batch expect the id of the one before, which is lastID. That is unsafe in a replicated
 	// stream: each replica checks the id for itself, and one that has just caught up from a snapshot does not know it.
@@ -79,9 +79,9 @@ func (n *natsTarget) find(ctx context.Context) (err error) {
 
 func (n *natsTarget) close() { n.conn.Close() }
 
-// write sends the first message by itself, and then all others before it waits for their responses. Each states the
-// sequence that it expects. If something else takes the sequence of one, NATS rejects that one but accepts the next, unless
-// they are chained. So a stream in which NATS writes markers gets one message at a time.
+// write sends the first message alone, and then pipelines the rest, each with its expected sequence number. If another
+// write takes one of those numbers, NATS rejects that message but accepts the next, unless each also expects its
+// predecessor's ID. So a stream in which NATS writes delete markers gets one message at a time.
 func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
 	if err := n.writeOne(ctx, &messages[0], ends); err != nil {
 		return 0, err

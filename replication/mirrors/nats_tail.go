@@ -60,17 +60,17 @@ func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 	return found, nil
 }
 
-// rewind looks for another writer's message in the last batch, as far as that follows the confirmed sequence. Such a message
-// may have displaced a copy, so the tail then ends with the copy before it.
+// rewind searches the last batch, after the confirmed sequence number, for a message from another writer. That message
+// may have taken the place of a mirrored one, so found is moved back to the mirrored message before it.
 func (n *natsTarget) rewind(ctx context.Context, found *tail, confirmed int64) error {
 	if n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
-		return nil // it gets no batches
+		return nil // a stream with delete markers is written one message at a time, so it has no gaps
 	}
 	messages, err := n.read(ctx, max(confirmed+1, found.sequence-batchMessages), found.sequence)
 	if err != nil {
 		return err
 	}
-	var last *eventstore.StreamPosition // nil: that of the checkpoint
+	var last *eventstore.StreamPosition // last mirrored position; nil falls back to the checkpoint
 	for _, m := range messages {
 		position, _ := parsePosition(m.Header.Get(positionHeader))
 		if position == nil {

@@ -36,14 +36,14 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 	case truncated || (found.blank() && !s.own):
 		s.last = checkpoint{}
 	case s.last.ends != nil && found.empty && !shorter(s.last.ends, found.ends):
-		found.last = nil // Kafka's group offset may be from before a refill
+		found.last = nil // Kafka's group offset may date from before the topic was refilled
 	}
 	if found.numbered && s.last.ends != nil {
-		// Later sequence numbers may have been mirrored messages or delete markers. Only the target's duplicate
-		// detection can tell.
+		// Resume after the last sequence number known to be mirrored. Later ones may have been mirrored messages or
+		// delete markers, which only the target's duplicate detection can tell apart.
 		at.ends = []int64{max(s.last.ends[0], found.sequence)}
 		if found.sequence <= s.last.ends[0] {
-			found.last = nil // the checkpoint is newer, and may know of a gap before that copy
+			found.last = nil // prefer the newer checkpoint, which may record a gap before the target's last message
 		}
 	}
 	if fresh && s.start == "" && found.last == nil && s.last.ends == nil && found.empty && !found.blank() {
@@ -54,7 +54,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 		return at, err
 	}
 	if at.next = max(floor, copied); fresh && s.start != "latest" && copied != unknown {
-		at.next = copied // may be below the floor, if retention ran while no mirror was declared
+		at.next = copied // may precede the mirror's start, if retention ran while no mirror was declared
 	}
 	if at.next < s.retained {
 		w.Logger.Error("retention has removed messages that the target of a mirror lacks", "mirror", w.Name, "from", at.next, "next", s.retained)

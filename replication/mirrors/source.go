@@ -93,7 +93,7 @@ func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 type logSource struct {
 	Log
 	epoch    eventstore.Position
-	restored eventstore.Position // the event that began the epoch
+	restored eventstore.Position // position of the last log.restored event
 }
 
 func (logSource) close() {}

@@ -85,7 +85,7 @@ func publish(channel string, m api.Message, causes []domain.MessageID, query fun
 	return domain.MessageID(id), nil
 }
 
-// check refuses what the statement cannot express. The database checks the rest.
+// check rejects a message that the SQL publish statement cannot express. The database does all other validation.
 func check(m *api.Message) error {
 	switch {
 	case len(m.Payload) > 0 && !wire.Valid(m.Payload):

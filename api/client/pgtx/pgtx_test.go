@@ -57,7 +57,7 @@ func TestPublishInTransaction(t *testing.T) {
 	require.WithinDuration(t, m.PublishedAt.Add(time.Hour), *m.DueAt, time.Minute)
 	require.WithinDuration(t, m.PublishedAt.Add(2*time.Hour), *m.ExpiresAt, time.Minute)
 
-	// The message is the one that HTTP would have stored.
+	// Publishing in a transaction stores the same message as publishing over HTTP.
 	later := time.Now().Add(time.Hour).Truncate(time.Second)
 	for _, m := range []api.Message{
 		{Payload: []byte(`{"a": "\\x41"}`), RoutingKey: "k", Headers: []byte(`{"h":1}`), Priority: 3, DeliverAt: &later, CausedBy: []domain.MessageID{cause, effect}},

@@ -21,7 +21,8 @@ const (
 	alignTimeout = 15 * time.Second
 )
 
-// source names the connection of a message. Within one source and lease, the broker omits no message.
+// source identifies the connection on which a message arrived. Within one connection and partition lease, the broker
+// skips no message.
 type source struct {
 	epoch, generation domain.Position
 	reader            domain.Reader
@@ -29,7 +30,8 @@ type source struct {
 
 func sourceOf(m client.Message) source { return source{m.Epoch, m.Generation, m.Reader} }
 
-// basis is what the next message of a partition follows. While it stays as the runner left it, a batch needs no check.
+// basis is a partition's state after the last batch: its connection, lease and stored offset. While it is unchanged,
+// the next batch can be applied without having the broker check the offsets.
 type basis struct {
 	source     source
 	lease      domain.Lease
@@ -47,7 +49,8 @@ type mismatchError string
 func (e mismatchError) Error() string { return string(e) }
 func (mismatchError) Unwrap() error   { return ErrOffsetMismatch }
 
-// watch notices a restore of the read model while no message arrives.
+// watch checks the stored offsets periodically, to detect that the read model was restored from a backup even if no
+// message arrives.
 func (r *runner) watch(ctx context.Context) error {
 	for {
 		if _, err := r.align(ctx, ctx, nil); err != nil || !supervise.Sleep(ctx, watchEvery) {
@@ -100,7 +103,8 @@ func (r *runner) ask(ctx context.Context, request domain.AlignRequest) (domain.A
 	defer cancel()
 	result, err := r.leat.AlignPoint(ctx, r.offsets.stream, r.offsets.point, request)
 	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Status == http.StatusNotFound {
-		// An earlier broker lacks the route. A missing point or stream is for the subscription to handle.
+		// A 404 is not an error here: either an older broker lacks this endpoint, or the replication point or stream is
+		// missing, which the subscription handles.
 		return domain.Alignment{Discard: problem.Code == domain.PointNotFound || problem.Code == domain.ChannelNotFound}, nil
 	}
 	if err != nil {

@@ -10,10 +10,11 @@ import (
 	"leat/eventstore/domain"
 )
 
-// rows has the last applied message of each partition. The broker defines the negative rows.
+// rows maps each partition n to its last applied message. The key -1-n holds the broker's record of its last check of
+// that partition.
 type rows map[int]domain.StoredOffset
 
-// held is all rows of a point, of which a transaction has locked some.
+// held holds a replication point's rows of the offsets table, and says which of them the transaction has locked.
 type held struct {
 	rows        rows
 	locked      []int
@@ -26,7 +27,7 @@ type offsets struct {
 	stream, point string
 }
 
-// create needs no right to create tables if the table exists.
+// create creates the offsets table. If it already exists, no CREATE privilege is needed.
 func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
 	var missing bool
 	if err := tx.QueryRow(ctx, `-- projection.missing
@@ -47,10 +48,12 @@ func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// advisoryKey names the point in advisory locks. They block nobody, but tell evict which sessions are runners.
+// advisoryKey is the advisory lock key of a replication point. The locks are shared and block nobody: they only mark
+// the projectors' sessions, so that frozen ones can be found and terminated.
 const advisoryKey = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::text, $2::text))`
 
-// lock keeps other runners from some rows until the transaction ends. No message is to blame if that fails.
+// lock locks offset rows against other projectors until the transaction ends. A failure to lock does not count as a
+// failure of a message.
 func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (held, error) {
 	h := held{rows: rows{}, locked: locked}
 	_, err := tx.Exec(ctx, `-- projection.announce

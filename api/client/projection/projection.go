@@ -83,17 +83,18 @@ type runner struct {
 	handle  Handler
 	log     *slog.Logger
 	stop    func()                // ends the subscription, so that an error is not reported as a message's failure
-	failure atomic.Pointer[error] // what has ended the runner, other than a message
+	failure atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
 
 	// Only the subscription's handler uses these fields.
-	bases    map[int]basis // by partition
+	bases    map[int]basis // each partition's connection, lease and offset after its last batch
 	stopping bool          // the handler has returned client.ErrStop
 }
 
 var errInterrupted = errors.New("the runner ended while it waited")
 
 func (r *runner) run(running context.Context, config Config) error {
-	// A runner without a database must not take the point from one that works.
+	// Reach the database before subscribing, so that a projector that cannot connect does not take the replication
+	// point from a working one.
 	if err := r.persist(running, running, nil, func(tx pgx.Tx) error { return r.offsets.create(running, tx) }); err != nil {
 		return fmt.Errorf("create offsets %s: %w", r.offsets.table, err)
 	}
@@ -121,7 +122,8 @@ func (r *runner) fail(err error) {
 	r.stop()
 }
 
-// handleBatch applies the messages of each source in one transaction. The context working outlasts running by the grace period.
+// handleBatch applies a batch, in one transaction for each connection on which its messages arrived. The working
+// context outlasts the running context by the shutdown grace period.
 func (r *runner) handleBatch(running, working context.Context, batch []client.Message) error {
 	r.stopping = false
 	for batch = slices.DeleteFunc(slices.Clone(batch), erased); len(batch) > 0; {
@@ -130,7 +132,7 @@ func (r *runner) handleBatch(running, working context.Context, batch []client.Me
 			n++
 		}
 		if err := r.project(running, working, batch[:n]); errors.Is(err, errInterrupted) && working.Err() != nil {
-			return working.Err() // the subscription knows why it has ended
+			return working.Err() // the subscription has ended, and reports the real cause itself
 		} else if err != nil {
 			return err
 		}
@@ -142,7 +144,8 @@ func (r *runner) handleBatch(running, working context.Context, batch []client.Me
 	return nil
 }
 
-// project applies messages of one source, after a check if they may not follow the stored offsets.
+// project applies messages that arrived on one connection. If they might not continue from the stored offsets, it has
+// the broker check that first.
 func (r *runner) project(running, working context.Context, batch []client.Message) error {
 	firsts := map[int]client.Message{}
 	for _, m := range slices.Backward(batch) {
@@ -200,7 +203,7 @@ func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h
 			return err
 		}
 		h.rows[partition] = domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
-		if tx.Conn().PgConn().TxStatus() == 'I' { // this fails after a ROLLBACK statement, and records what a COMMIT has applied
+		if tx.Conn().PgConn().TxStatus() == 'I' { // the handler ended the transaction: save offsets after its COMMIT, fail after a ROLLBACK
 			if err := r.offsets.save(ctx, tx, h); err != nil {
 				return err
 			}

@@ -13,7 +13,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// frozenAfter is how long another runner's transaction may be idle while this one waits for its rows.
+// frozenAfter is how long another projector's transaction may sit idle on locked offset rows before its session is
+// terminated.
 const frozenAfter = 10 * time.Second
 
 const (
@@ -25,7 +26,7 @@ const (
 // a lack of resources, a shutdown, a lock timeout, and a primary that has become read-only.
 var temporaryState = regexp.MustCompile(`^(08|40|53|57P|55P03|25006)`)
 
-// outageError makes the runner wait and repeat a transaction.
+// outageError marks a temporary outage, after which the projector waits and retries the transaction.
 type outageError struct {
 	of  string
 	err error
@@ -43,7 +44,8 @@ func stateOf(err error) string {
 	return ""
 }
 
-// persist repeats a transaction that locks these rows until it ends without an outage, or running ends.
+// persist runs a transaction that locks these offset rows, and retries it after each outage until the running context
+// ends.
 func (r *runner) persist(running, working context.Context, rows []int, work func(pgx.Tx) error) error {
 	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
 	for pause, idle := time.Duration(0), frozenAfter; ; {
@@ -57,7 +59,7 @@ func (r *runner) persist(running, working context.Context, rows []int, work func
 		}
 		r.log.Warn("waiting for "+outage.of, "error", err)
 		if stateOf(err) == lockNotAvailable && r.evict(working, rows, idle) {
-			idle *= 2 // or two runners with a slow handler could interrupt each other for ever
+			idle *= 2 // wait longer next time, or two slow projectors could kill each other's sessions forever
 		}
 		if pause = backoff.Next(pause); !supervise.Sleep(running, supervise.Jitter(pause)) {
 			return errInterrupted
@@ -76,7 +78,7 @@ func (r *runner) transact(ctx context.Context, work func(pgx.Tx) error) error {
 	defer func() { _ = tx.Rollback(ctx) }()
 	var broken bool
 	if err = work(tx); err != nil {
-		timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil // a handler's own timeout closes the connection too
+		timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil // a handler's own timeout also closes the connection, but is not a database outage
 		broken = tx.Rollback(ctx) != nil && !timedOut
 	} else if err = tx.Commit(ctx); err != nil {
 		broken, err = stateOf(err) == "" || stateOf(err) == idleTimeout, fmt.Errorf("commit read model: %w", err)
@@ -87,7 +89,8 @@ func (r *runner) transact(ctx context.Context, work func(pgx.Tx) error) error {
 	return err
 }
 
-// evict ends the sessions of frozen runners that hold some of these rows, and reports whether there were any.
+// evict terminates the database sessions of frozen projectors that have locked any of these offset rows, and reports
+// whether there were any.
 func (r *runner) evict(ctx context.Context, rows []int, idle time.Duration) (ended bool) {
 	err := r.transact(ctx, func(tx pgx.Tx) (err error) {
 		ended, err = r.offsets.evict(ctx, tx, rows, idle)

@@ -38,7 +38,7 @@ async function changed(): Promise<void> {
   await nextTask()
   await nextTask() // by now the queries have notified their components, and these have rendered
   await new Promise(requestAnimationFrame)
-  await nextTask() // Preact has run their effects, which is where queries start
+  await nextTask() // by now Preact has run the components' effects, which start new queries
   if (change === changes && parts === 0 && firstLoads() === 0) {
     root?.setAttribute('aria-busy', 'false')
   }

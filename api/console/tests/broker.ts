@@ -256,7 +256,8 @@ export async function expectAccessible(page: Page): Promise<void> {
     await page.evaluate(await readFile(new URL(import.meta.resolve('axe-core/axe.min.js')), 'utf8'))
   }
   if ((await barriersOf(page)).length > 0) {
-    // Old content is dimmed until its successor has loaded, and that may have begun during the scan.
+    // Wait before repeating the accessibility scan: the page dims old content while it reloads, which may have happened
+    // during the first scan.
     await expectLoaded(page)
     expect(await barriersOf(page)).toEqual([])
   }

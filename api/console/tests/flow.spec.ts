@@ -65,7 +65,7 @@ test('a part of a large flow has the message of the page, and names no slowest s
   await broker.api('POST', '/v1/config/apply', { channels: { 'flow-wide': {} } })
   const [first] = await broker.publish('flow-wide', { payload: 1 })
   const effects = await broker.publish('flow-wide', ...Array.from({ length: 210 }, () => ({ payload: 1, causedBy: [first] })))
-  await page.clock.setFixedTime(Date.now() + 60_000) // long enough for a step to be slow
+  await page.clock.setFixedTime(Date.now() + 60_000) // age the pending messages enough to count as slow
 
   await page.goto(`/messages/${effects.at(-1)}`)
   const flow = page.getByRole('region', { name: 'Flow', exact: true })

@@ -7,7 +7,7 @@ test("a stream's dead reader is not well, until it has caught up", async ({ page
   await broker.leat('point', 'create', 'prices', 'cache')
   await page.goto(broker.url)
   await expect(page.getByText('All is well.')).toBeVisible()
-  await expect(page.getByRole('region', { name: 'System' })).toContainText(/Event log[\d.]+ [kM]BFree space/) // no growth is known yet
+  await expect(page.getByRole('region', { name: 'System' })).toContainText(/Event log[\d.]+ [kM]BFree space/) // no growth rate is shown yet
 
   await broker.publish('prices', { payload: 1 }, { payload: 2 })
   await broker.age('2 min')
@@ -35,7 +35,7 @@ test("a stream's dead reader is not well, until it has caught up", async ({ page
   await page.getByRole('link', { name: 'Overview' }).click()
   await expect(page.getByText('All is well.')).toBeVisible()
 
-  // A poison message is a failure, not a pause.
+  // A replication point that a poison message has stopped is shown as failed, not as paused.
   await broker.leat('point', 'alter', 'prices', 'cache', '--max-attempts', '1')
   await broker.publish('prices', { payload: 4 })
   await broker.leat('point', 'fail', 'prices', 'cache', '3', '--reason', 'not a number')

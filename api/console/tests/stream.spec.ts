@@ -111,7 +111,7 @@ test('a fast stream does not freeze the page, and a hidden page reads nothing', 
       await publish(broker, 'fast', n, n + 5000)
     }
   })()
-  // The buttons work meanwhile.
+  // Pause and Resume stay responsive while messages flood in.
   for (let times = 0; times < 3; times++) {
     await page.getByRole('button', { name: 'Pause' }).click()
     await page.getByRole('button', { name: 'Resume' }).click()
@@ -219,7 +219,8 @@ test('a replication point is made, paused, moved with a look at the effect, and 
 
   await command('Reset', 'The point is at offset 10 now.', async () => {
     await dialog.getByLabel('To').selectOption('the end')
-    // Partitions without messages are ahead of the others.
+    // The count may be an upper bound ("up to"), because the group's empty partitions are at later offsets than the
+    // others.
     await expect(dialog.getByText(/^The readers miss (up to )?60 messages\.$/)).toBeVisible()
     await dialog.getByLabel('To').selectOption('an offset')
     await dialog.getByRole('spinbutton', { name: 'Offset' }).fill('10')

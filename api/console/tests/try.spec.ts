@@ -99,7 +99,7 @@ test('a message is published by hand, and the lines beside it publish the same',
   expect(await broker.leat('message', `${id}`, '-o', 'json')).toContain(JSON.stringify(nasty).slice(1, -1))
   expect(Date.parse(message.expiresAt) - Date.parse(message.dueAt)).toBeGreaterThan(46 * 3600_000)
 
-  // The dedup id makes the broker compare: only the same content gets the same message id.
+  // The curl snippet reuses the dedup id, so it gets the same message id only if it sends identical content.
   expect(await run(broker, publish, 'curl')).toContain(`"messageId":${id}`)
   for (const language of languages) {
     await publish.getByLabel('Dedup ID').fill(nasty + language)
@@ -187,7 +187,7 @@ test('a message is taken by hand, and settled in every way', async ({ page, brok
       const message = await broker.api('GET', `/v1/messages/${id}`)
       expect(message, way).toMatchObject(state === 'dead' ? { state, detail: nasty } : { state })
     }
-    // What somebody else has settled stays settled, and the page says so.
+    // Settling an already settled message in a different way changes nothing, and the page says so.
     await take.getByLabel('What to do').selectOption(way === 'ack' ? 'release' : 'ack')
     await take.getByRole('button', { name: 'Settle' }).click()
     await expect(take.getByText('The message was already')).toBeVisible()

@@ -13,8 +13,8 @@ import (
 // MoreSpace is the fix for a full disk.
 const MoreSpace = "leat serve --log-retention 2160h -- or give the disk more space"
 
-// QueueUnattended returns how long a queue has had a ready message and no consumer. A consumer that polls is not
-// connected, and counts when it takes or settles a message.
+// QueueUnattended returns how long a queue has had a ready message and no consumer. A polling consumer has no
+// connection, so the time restarts whenever it takes or settles a message.
 func QueueUnattended(b *queries.Backlog) time.Duration {
 	switch {
 	case b.Paused || b.Consumers > 0 || b.InFlight > 0:
@@ -26,8 +26,8 @@ func QueueUnattended(b *queries.Backlog) time.Duration {
 	}
 }
 
-// PointUnattended returns how long a replication point has had messages and no reader. A reader that does not subscribe
-// counts when it commits.
+// PointUnattended returns how long a replication point has had messages and no reader. For a reader without a
+// subscription, the time restarts at each commit.
 func PointUnattended(p *eventstore.Point, now time.Time) time.Duration {
 	if p.Paused != "" || len(p.Members) > 0 {
 		return 0

@@ -35,7 +35,7 @@ type Rule struct {
 	find   func(*State) []finding
 }
 
-// above is the condition that a gauge of seconds exceeds a limit.
+// above returns the PromQL condition that a gauge in seconds exceeds limit.
 func above(labels, gauge string, limit time.Duration) string {
 	return fmt.Sprintf("max by (%s) (leat_%s) > %.0f", labels, gauge, limit.Seconds())
 }
@@ -108,7 +108,7 @@ var Rules = []Rule{
 		title:   "Messages lost to retention", check: "readers", find: lostMessages,
 	},
 	{
-		Name:    "LeatPointStopped", // no For: a stopped point stays stopped until an operator acts
+		Name:    "LeatPointStopped", // fires without delay: a stopped point stays stopped until an operator acts
 		Expr:    "max by (stream, point) (leat_stream_point_stopped) > 0",
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.",
 		title:   "Replication points stopped", check: "readers", find: stoppedPoints,

@@ -26,7 +26,7 @@ type State struct {
 	Schedules   []queries.Schedule
 	Projections []queries.Projection
 
-	// Only a broker knows these, so Read leaves them empty.
+	// Only a running broker knows Tasks and Disk, so Read leaves them empty.
 	Tasks []eventstore.Task
 	Disk  api.Disk
 }

@@ -17,7 +17,7 @@ import (
 // Sizes in bytes.
 const (
 	Default = 96 << 20  // default pool size
-	Small   = 256 << 10 // an account up to this size may use the reserve
+	Small   = 256 << 10 // a client holding at most this many bytes may use the reserve of a full pool
 	Message = 512       // charge for the structures of a message, in addition to its bytes
 )
 
@@ -27,7 +27,7 @@ var ErrExhausted = &eventstore.Error{
 	Message: "The broker's input budget is exhausted. Nothing of this request was stored; try again.",
 }
 
-// Pool is the budget of a broker.
+// Pool is a broker's memory budget for input that is not yet stored.
 type Pool struct {
 	size int64
 	used atomic.Int64
@@ -44,8 +44,8 @@ func New(size int64) *Pool {
 // Used returns the sum of all charges.
 func (p *Pool) Used() int64 { return p.used.Load() }
 
-// Share returns the budget of one account. An account is never charged more, so that any valid request fits a quiet
-// broker. A caller whose input has no other limit must refuse what exceeds it.
+// Share returns the most memory that one account is charged, however much it takes, so that any valid request fits an
+// idle broker. A caller whose input has no other limit must reject input beyond this size.
 func (p *Pool) Share() int64 { return p.size / 2 }
 
 // Account returns an empty account.
@@ -63,7 +63,8 @@ func (a *Account) Held() int64 { return a.held }
 // Take charges n bytes, or returns ErrExhausted.
 func (a *Account) Take(n int64) error { return a.take(n, a.held+n > a.pool.size/16) }
 
-// TakeBulk is Take for input that the client may leave open indefinitely.
+// TakeBulk reserves n bytes like Take, but under the pool's stricter limit for bulk input. It is for input that the
+// client may leave open indefinitely.
 func (a *Account) TakeBulk(n int64) error { return a.take(n, true) }
 
 func (a *Account) take(n int64, bulk bool) error {

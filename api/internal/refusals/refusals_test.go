@@ -15,7 +15,7 @@ import (
 	"leat/eventstore"
 )
 
-// A client that repeats a wrong request fills no disk, and hides no failure.
+// Logging is rate-limited, so a client that repeats a bad request neither fills the disk nor crowds out server errors.
 func TestBound(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -209,7 +209,7 @@ func (u *Subscription) take() (batch eventstore.StreamBatch, ready bool, changed
 	return batch, len(batch.Messages) > 0 || batch.Assigned, u.s.changed
 }
 
-// Ack makes room in the window.
+// Ack frees space in the flow-control window.
 func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
 	u.s.mu.Lock()
 	defer u.s.mu.Unlock()

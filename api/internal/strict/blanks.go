@@ -15,7 +15,7 @@ import (
 var widening = []struct {
 	path    []string
 	meaning string
-	harms   func(parent []member, blank member) bool // nil: a blank is always an error
+	harms   func(parent []member, blank member) bool // reports whether this blank value is an error; nil means always
 }{
 	{strings.Fields("links * match"), "the link would copy every message", nil},
 	{strings.Fields("links * match *"), "the link would not select messages by it", selectsNothingElse},
@@ -69,7 +69,7 @@ func isBlank(n *yaml.Node) bool {
 	return n.Kind == yaml.ScalarNode && n.Value == "" && n.ShortTag() == "!!null"
 }
 
-// blanks returns a fault for each blank value that would widen a rule.
+// blanks returns an error for each blank YAML value that would lift a restriction, such as a link's filter.
 func blanks(root *yaml.Node) (faults []eventstore.Error) {
 	for _, rule := range widening {
 		(&translation{}).visit(root, rule.path, nil, func(names []string, parent []member, m member) {

@@ -92,7 +92,7 @@ func messageID(from *jsontext.Decoder, into *eventstore.MessageID) error {
 	return notNull(from, into)
 }
 
-// Valid is wire.Valid.
+// Valid reports whether data is valid JSON; see wire.Valid.
 func Valid(data []byte) bool { return wire.Valid(data) }
 
 // Any is wire.Any.

@@ -50,7 +50,7 @@ func countValues() func(*jsontext.Decoder, any) error {
 	}
 }
 
-// counted is a value whose lists are limited, in a request that is otherwise read without counting.
+// counted decodes one value with limits on list lengths, inside a request that is otherwise decoded without them.
 type counted[T any] struct{ value T }
 
 func (c *counted[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {

@@ -22,7 +22,7 @@ const (
 	mostLevels = 100 // nesting depth
 	mostSteps  = 2_000_000
 	mostText   = 16 << 20 // size as JSON in bytes, with aliases expanded
-	mostMarks  = 300_000  // structural characters; see marks
+	mostMarks  = 300_000  // maximum punctuation characters that can begin a YAML value or comment
 	markCost   = 1 << 10  // estimated memory for parsing and planning, per structural character
 )
 
@@ -39,7 +39,7 @@ func marks(data []byte) (n int) {
 // YAMLCost estimates the memory for decoding and using a file.
 func YAMLCost(data []byte) int64 {
 	cost := int64(4*len(data)) + int64(marks(data))*markCost
-	if bytes.ContainsRune(data, '&') && bytes.ContainsRune(data, '*') { // aliases can expand to the limit
+	if bytes.ContainsRune(data, '&') && bytes.ContainsRune(data, '*') { // YAML aliases can expand a small file to the maximum size
 		cost += 3 * mostText
 	}
 	return cost
@@ -196,7 +196,7 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
 				found.value, found.line = m.value, m.key.Line
 				if depth < len(tokens)-1 {
 					break
-				} // otherwise the name is a duplicate, so blame its last occurrence
+				} // at the path's last name, keep looking: a duplicate key is reported at its last occurrence
 			}
 		}
 		found.names = append(found.names, token)
@@ -237,7 +237,7 @@ func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, 
 	own := len(list)
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
-		t.steps += len(keyOf(key)) / 256 // looking up a long key takes time too
+		t.steps += len(keyOf(key)) / 256 // long keys are slow to look up, so they count extra against the work limit
 		if t.full() {
 			return nil
 		}

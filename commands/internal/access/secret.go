@@ -31,7 +31,7 @@ func (s Secret) Reveal() string { return s.text }
 // String returns the ID, so that the secret is never logged by accident.
 func (s Secret) String() string { return s.ID }
 
-// GoString is String.
+// GoString returns the ID, so that debug formatting does not reveal the secret.
 func (s Secret) GoString() string { return s.ID }
 
 // Digest returns the hash of a secret that the database stores.

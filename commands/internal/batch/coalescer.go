@@ -107,7 +107,8 @@ func (c *Coalescer[J]) withdraw(mine *call[J]) {
 	}
 }
 
-// Hold keeps batches from starting until release, for tests. waiting counts the requests that wait meanwhile.
+// Hold is a test hook that keeps batches from starting until release is called. waiting returns the number of queued
+// requests.
 func (c *Coalescer[J]) Hold() (waiting func() int, release func()) {
 	locked := func(change int) int {
 		c.mu.Lock()

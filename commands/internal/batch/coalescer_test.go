@@ -223,7 +223,7 @@ func TestCoalescerGathers(t *testing.T) {
 		pause := func() { time.Sleep(time.Millisecond / 2) } //nolint:forbidigo // fake time
 		submit(0)
 		submit(1)
-		submit(2) // waits behind 0, in a batch with 1
+		submit(2) // requests 1 and 2 queue up behind request 0, and share a batch
 		wg.Wait()
 		submit(3)
 		pause()
@@ -233,13 +233,14 @@ func TestCoalescerGathers(t *testing.T) {
 		wg.Wait()
 		submit(6)
 		pause()
-		submit(7) // 6 ran alone, like 5 before it, and has completed
+		submit(7) // request 6 did not wait for this one, since the batch before it had a single caller
 		wg.Wait()
 		require.Equal(t, [][]number{{0}, {1, 2}, {3, 4}, {5}, {6}, {7}}, b.ran)
 	})
 }
 
-// Callers that ask again at once end up in one batch, even if they began in two. Slower ones are rarely waited for.
+// Callers that resubmit immediately end up in one batch, even if they began in two. The coalescer rarely waits for
+// slower callers.
 func TestCoalescerMerges(t *testing.T) {
 	t.Parallel()
 	for away, want := range map[time.Duration]struct {

@@ -7,9 +7,9 @@ import (
 // Limits on how long a Gatherer waits.
 const (
 	gatherShare = 4 // wait up to 1/4 of the last batch's duration
-	mergeShare  = 2 // after Merge, wait up to 1/2 of it
+	mergeShare  = 2 // when merging two groups of callers, wait up to 1/2 of the last batch's duration
 	maxGather   = 2 * time.Millisecond
-	mergePause  = 32 // merge opportunities to skip after a merge has timed out
+	mergePause  = 32 // Merge calls to ignore after a wait for two groups of callers has timed out
 )
 
 // Gatherer keeps callers that send requests in a loop together in one batch. Callers that get their responses together
@@ -20,7 +20,7 @@ const (
 type Gatherer struct {
 	last   int           // callers in the last batch
 	others int           // callers that queued during the last batch, to be merged with its callers
-	pause  int           // see mergePause
+	pause  int           // remaining Merge calls to ignore after a timeout; see mergePause
 	took   time.Duration // duration of the last batch
 	full   chan struct{} // closed when enough callers have come; nil: no batch waits
 }

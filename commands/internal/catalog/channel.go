@@ -14,11 +14,11 @@ import (
 
 // Kinds and modes of channels.
 const (
-	Queue    = "queue"    // a kind: consumers share the stored messages and settle each message
-	Stream   = "stream"   // a kind: every consumer reads all stored messages in order, from its own position
-	Standard = "standard" // a mode: messages arrive in order only if there is a single consumer
-	FIFO     = "fifo"     // a mode: messages of a routing key are delivered in order, in one delivery at a time
-	Exchange = "exchange" // a kind: stores nothing and routes messages along its links
+	Queue    = "queue"    // channel kind: consumers share the stored messages and settle each one
+	Stream   = "stream"   // channel kind: every consumer reads all messages in order, from its own position
+	Standard = "standard" // queue mode: messages arrive in order only if there is a single consumer
+	FIFO     = "fifo"     // queue mode: a routing key's messages are delivered in order, one delivery at a time
+	Exchange = "exchange" // channel kind: stores nothing and routes messages along its links
 )
 
 // streamMode is the mode of a stream in leat.channels.
@@ -26,10 +26,10 @@ const streamMode = "stream"
 
 // Types of exchanges. The type fixes the match type of all links of the exchange.
 const (
-	Direct  = "direct"  // its links use MatchExact
-	Fanout  = "fanout"  // its links use MatchAll
-	Topic   = "topic"   // its links use MatchTopic
-	Headers = "headers" // its links use MatchHeaders
+	Direct  = "direct"  // exchange type whose links use MatchExact
+	Fanout  = "fanout"  // exchange type whose links use MatchAll
+	Topic   = "topic"   // exchange type whose links use MatchTopic
+	Headers = "headers" // exchange type whose links use MatchHeaders
 )
 
 // Channel is a declared channel.
@@ -37,8 +37,8 @@ type Channel struct {
 	ID         eventstore.ChannelID
 	Name       string
 	Kind       string        // Queue, Stream or Exchange
-	Mode       string        // of a queue: Standard or FIFO
-	Type       string        // of an exchange: Direct, Fanout, Topic or Headers
+	Mode       string        // queues only: Standard or FIFO
+	Type       string        // exchanges only: Direct, Fanout, Topic or Headers
 	Policy     policy.Policy // a stream and an exchange have only some of the settings
 	DeclaredAt time.Time
 	Epoch      eventstore.Position // differs if a channel was deleted and declared again
@@ -49,7 +49,7 @@ type Channel struct {
 type ChannelSpec struct {
 	Name    string
 	Kind    string // default Queue
-	Mode    string // of a queue: default Standard
+	Mode    string // queues only; default Standard
 	Type    string // exchange type
 	Policy  policy.Patch
 	AMQP    json.RawMessage           // used only when the channel is created
@@ -74,7 +74,7 @@ func (d Declarations) DeclareChannel(ctx context.Context, actor string, spec Cha
 	return r.Channel, r.Created, err
 }
 
-// DeclareChannel is the Change of Declarations.DeclareChannel.
+// DeclareChannel is a Change that declares a channel, like Declarations.DeclareChannel.
 type DeclareChannel struct{ Spec ChannelSpec }
 
 // encode does not check which settings the channel's kind allows; leat_core.check_policy does.
@@ -123,10 +123,10 @@ func encodePolicy(f *check.Faults, patch policy.Patch) json.RawMessage {
 // publishes have finished. The zero value always passes.
 type Precondition struct {
 	ID       eventstore.ChannelID `json:"id,omitempty"`       // the name still belongs to this channel; else channel_not_found
-	Empty    bool                 `json:"empty,omitempty"`    // it has no messages, ignoring AMQP dead letters; else channel_not_empty
-	Unused   bool                 `json:"unused,omitempty"`   // it has no consumer, mirror or other actor's lease; else channel_in_use
-	Idle     bool                 `json:"idle,omitempty"`     // its idle timeout has expired; else channel_in_use
-	Unlinked bool                 `json:"unlinked,omitempty"` // it has no outgoing link except MatchUnmatched; else channel_in_use
+	Empty    bool                 `json:"empty,omitempty"`    // requires no messages, ignoring AMQP dead letters; else channel_not_empty
+	Unused   bool                 `json:"unused,omitempty"`   // requires no consumer, mirror or other actor's lease; else channel_in_use
+	Idle     bool                 `json:"idle,omitempty"`     // requires that the idle timeout has expired; else channel_in_use
+	Unlinked bool                 `json:"unlinked,omitempty"` // requires no outgoing link except MatchUnmatched; else channel_in_use
 }
 
 func (p Precondition) request(f *check.Faults, op, name string) request {
@@ -146,7 +146,7 @@ func (c RequireChannel) encode(f *check.Faults) request {
 	return c.If.request(f, "require_channel", c.Name)
 }
 
-// AlterChannel is the Change of Declarations.AlterChannel.
+// AlterChannel is a Change that alters a channel's policy, like Declarations.AlterChannel.
 type AlterChannel struct {
 	Name  string
 	Patch policy.Patch
@@ -159,7 +159,7 @@ func (c AlterChannel) encode(f *check.Faults) request {
 	return r
 }
 
-// DeleteChannel is the Change of Declarations.DeleteChannel.
+// DeleteChannel is a Change that deletes a channel, like Declarations.DeleteChannel.
 type DeleteChannel struct {
 	Name  string
 	Force bool

@@ -12,10 +12,10 @@ import (
 // Match types of links. The type of an exchange fixes the match type of its links, but for MatchUnmatched: Direct means
 // MatchExact, and Fanout means MatchAll.
 const (
-	MatchAll       = "all"       // every message
-	MatchExact     = "exact"     // a routing key, byte by byte
+	MatchAll       = "all"       // matches every message
+	MatchExact     = "exact"     // matches one routing key, byte for byte
 	MatchTopic     = "topic"     // words separated by dots: * is one word, # is any number of words
-	MatchHeaders   = "headers"   // values of headers, with their types; null is any value
+	MatchHeaders   = "headers"   // matches header values and their types; null matches any value
 	MatchUnmatched = "unmatched" // messages that match no other link of the channel; also for exchanges of any type
 )
 
@@ -28,8 +28,8 @@ const (
 // Match says which messages go along a link.
 type Match struct {
 	Type    string          // MatchAll, MatchExact, MatchTopic, MatchHeaders or MatchUnmatched
-	Pattern *string         // the key or the topic; nil with other types
-	Headers json.RawMessage // a JSON object; nil with other types
+	Pattern *string         // the exact routing key or topic pattern; nil for other match types
+	Headers json.RawMessage // the headers to match, as a JSON object; nil for other match types
 	Mode    string          // AllHeaders or AnyHeader; "" with other types
 }
 
@@ -48,8 +48,8 @@ type Link struct {
 type LinkSpec struct {
 	Source     string
 	Target     string
-	Match      Match   // Type: default is the type of the exchange, or follows from Headers or Pattern; Mode: default AllHeaders
-	RewriteKey *string // default nil
+	Match      Match   // by default, Type follows from the exchange, Headers or Pattern, and Mode is AllHeaders
+	RewriteKey *string // routing key of the copies; nil keeps the message's key
 	Enabled    *bool   // default true
 }
 
@@ -77,7 +77,7 @@ func (d Declarations) DeclareLink(ctx context.Context, actor string, spec LinkSp
 	return r.Link, r.Created, err
 }
 
-// DeclareLink is the Change of Declarations.DeclareLink.
+// DeclareLink is a Change that declares a link, like Declarations.DeclareLink.
 type DeclareLink struct {
 	Spec LinkSpec
 	// If these are not 0, the names must still belong to these channels, or the error is channel_not_found.
@@ -117,7 +117,7 @@ func (d Declarations) AlterLink(ctx context.Context, actor string, id eventstore
 	return r.Link, err
 }
 
-// AlterLink is the Change of Declarations.AlterLink.
+// AlterLink is a Change that alters a link, like Declarations.AlterLink.
 type AlterLink struct {
 	ID    eventstore.LinkID
 	Patch LinkPatch
@@ -140,7 +140,7 @@ func (c AlterLink) encode(f *check.Faults) request {
 	return request{"op": "alter_link", "id": c.ID, "patch": columns}
 }
 
-// DeleteLink is the Change of Declarations.DeleteLink.
+// DeleteLink is a Change that deletes a link, like Declarations.DeleteLink.
 type DeleteLink struct{ ID eventstore.LinkID }
 
 func (c DeleteLink) encode(*check.Faults) request { return request{"op": "delete_link", "id": c.ID} }

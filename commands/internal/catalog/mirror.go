@@ -15,9 +15,9 @@ import (
 type MirrorSpec struct {
 	Name   string
 	Stream string // "": the log
-	Target string // see ParseMirrorTarget
+	Target string // URL of a NATS stream or Kafka topic; see ParseMirrorTarget
 	Latest bool   // a new mirror skips the existing messages
-	// Earliest says that the start at the first message was asked for, and is not just the default.
+	// Earliest is true if the caller explicitly asked to start at the first message, which is also the default.
 	Earliest bool
 }
 
@@ -87,7 +87,7 @@ func (d Declarations) DeclareMirror(ctx context.Context, actor string, spec Mirr
 	return r.Created, err
 }
 
-const maxMirrorTarget = 2000 // bytes
+const maxMirrorTarget = 2000 // maximum length of a target URL, in bytes
 
 // DeleteMirror stops a mirror for good. What it has copied stays at the target.
 func (d Declarations) DeleteMirror(ctx context.Context, actor, name string) error {

@@ -19,7 +19,7 @@ type ScheduleSpec struct {
 	Zone    string // name of the time zone, such as Europe/Berlin; default UTC
 	Channel string // must exist
 
-	// These fields are those of Message.
+	// These fields describe the message to publish, as in commands.Message.
 	RoutingKey  string
 	Payload     []byte
 	ContentType string

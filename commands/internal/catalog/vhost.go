@@ -25,7 +25,7 @@ func DeclareVHost(name string, s spec.VHostSpec) Change {
 // DeleteVHost removes the permissions and policies of a virtual host. Its channels stay.
 func DeleteVHost(name string) Change { return request{"op": "delete_vhost", "name": name} }
 
-// AlterAMQP assigns a channel to a virtual host, or changes its fallback.
+// AlterAMQP assigns a channel to a virtual host, or changes its dead-letter or alternate exchange.
 func AlterAMQP(channel string, attributes json.RawMessage) Change {
 	return request{"op": "alter_amqp", "name": channel, "amqp": attributes}
 }

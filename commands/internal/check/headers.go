@@ -67,8 +67,8 @@ func Headers(raw json.RawMessage) error {
 	}
 }
 
-// Expansion returns about how many bytes the numbers of headers gain in jsonb, up to MaxHeaders. Every publish calls it
-// before Headers, so it only looks for exponents outside strings.
+// Expansion estimates how many bytes headers grow when jsonb writes out numbers such as 1e100, up to MaxHeaders. It
+// runs on every publish before validation, so it only scans for exponents outside strings.
 func Expansion(raw json.RawMessage) (more int) {
 	quoted := false
 	for i := 0; i < len(raw); i++ {
@@ -91,7 +91,7 @@ func expansion(number string) int {
 	if at < 0 {
 		return 0
 	}
-	exponent, _ := strconv.Atoi(number[at+1:]) // checkNumber has accepted it
+	exponent, _ := strconv.Atoi(number[at+1:]) // cannot fail: checkNumber has validated the number
 	return max(exponent, -exponent) - len(number[at:])
 }
 

@@ -12,7 +12,7 @@ const (
 	MaxRequestBytes = 16 << 20 // bytes of all messages of a request
 	MaxMessages     = 10_000   // messages of a request
 	MaxReceipts     = 10_000   // receipts of a request
-	MaxFork         = 100_000  // messages that a fork copies from its source; other declarations wait meanwhile
+	MaxFork         = 100_000  // messages that a stream fork may copy; other declarations wait during the copy
 	MaxPoll         = 1000     // messages of one poll
 	MaxPrefetch     = 65_535
 	MaxPollWait     = time.Minute

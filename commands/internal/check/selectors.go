@@ -36,7 +36,7 @@ func (f *Faults) HeaderSelector(field string, raw json.RawMessage) {
 		return
 	}
 	var headers map[string]any
-	_ = json.Unmarshal(raw, &headers) // it can only fail on a huge number, and then decodes the rest
+	_ = json.Unmarshal(raw, &headers) // fails only on a huge number, and still decodes the other headers
 	if len(headers) == 0 {
 		f.Invalid(-1, field, "must name a header, because {} would select all messages that have headers")
 	}

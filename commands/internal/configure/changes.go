@@ -227,7 +227,7 @@ func (c *changing) link(ctx context.Context, action string, change *spec.Change)
 	return err
 }
 
-// relay refuses to change a relay, as DeclareRelay does.
+// relay applies a planned change to a relay. Like DeclareRelay, it rejects new settings for an existing one.
 func (c *changing) relay(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	if action == spec.ActionDelete {

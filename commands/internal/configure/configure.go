@@ -72,7 +72,8 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		plan.Changes, wanted = now.plan(before, to, how.Prune)
 		plan.UnmanagedLinks = now.unmanagedLinks(before, to, wanted)
 		if how.Once && !slices.Contains(before.Files, digest) {
-			// Earlier releases read a blank section as absent. Their files must not be applied a second time.
+			// Earlier releases hashed a file without its empty sections. Check that digest too, so that a file they
+			// applied is not applied again.
 			if earlier := digestOf(to.WithoutEmptySections()); slices.Contains(before.Files, earlier) {
 				digest = earlier
 			}
@@ -105,7 +106,8 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 const pseudonymSQL = `-- commands.pseudonym
 select leat_core.pseudonym($1)`
 
-// recognize puts the digest of a file back where an erasure has replaced it, so that the file is not applied twice.
+// recognize restores a file's digest in the list of applied files if an erasure replaced it with a pseudonym, so that
+// the file is not applied twice.
 func (a applied) recognize(ctx context.Context, tx pgx.Tx, digest string) error {
 	var alias string
 	if err := tx.QueryRow(ctx, pseudonymSQL, digest).Scan(&alias); err != nil {

@@ -29,7 +29,7 @@ func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err er
 	}
 	c.AMQP, err = json.Marshal(struct {
 		spec.AMQPSpec
-		Keyed bool `json:"keyed,omitempty"` // see rabbitmq.Keyed
+		Keyed bool `json:"keyed,omitempty"` // this headers exchange stores its bindings' routing keys (rabbitmq.Keyed)
 	}{a, a.VHost != "" && s.Type == catalog.Headers})
 	return c, err
 }

@@ -60,7 +60,7 @@ func ordered(path string, value json.RawMessage) []byte {
 	case value[0] == '{' && json.Unmarshal(value, &members) == nil:
 		for _, name := range append(strings.Fields(digestOrder[path]), slices.Sorted(maps.Keys(members))...) {
 			below := path + "/" + name
-			if strings.Count(path, "/") == 1 { // name is that of a channel, a user or the like
+			if strings.Count(path, "/") == 1 { // at this depth, members are user-chosen names of channels, users etc.
 				below = path + "/*"
 			}
 			if member, ok := members[name]; ok {

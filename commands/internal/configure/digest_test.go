@@ -13,7 +13,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// released.json has every field of format 2, in the order in which that release digested them.
+// Configuration digests must not change between releases. released.json has every field of format 2, in the order in
+// which that release hashed them.
 func TestDigestIsThatOfReleases(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("testdata/released.json")

@@ -50,7 +50,7 @@ func (d declared) linkName(c spec.Configuration, s spec.LinkSpec) string {
 	if !ok {
 		source = d.Channels[s.Source]
 	}
-	if source.Type == "" { // a queue or a stream
+	if source.Type == "" { // no exchange type, so the source is a queue or stream
 		s.Match = *spec.PointSettings{Match: &s.Match}.Complete().Match
 	}
 	s.Match.Type = cmp.Or(s.Match.Type, spec.DefaultMatch(source.Type))

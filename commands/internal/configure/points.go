@@ -29,7 +29,7 @@ func (c *changing) point(ctx context.Context, action string, change *spec.Change
 	change.Warning = s.Retry.Warning()
 	patch := points.Patch{Match: s.Match}
 	if action == spec.ActionChange {
-		s.Match = nil // an existing point would reject a different filter, like a different partition count
+		s.Match = nil // Alter sets the filter; Declare rejects a changed filter or partition count
 	}
 	if err := points.Declare(ctx, c.db, c.actor, s); err != nil {
 		return err

@@ -32,7 +32,7 @@ func (d declared) governor() governor {
 func compile(vhosts map[string]spec.VHostSpec) map[string]rabbitmq.VHost {
 	compiled := map[string]rabbitmq.VHost{}
 	for name, s := range vhosts {
-		compiled[name], _ = rabbitmq.NewVHost(name, s) // changing.vhost reports errors
+		compiled[name], _ = rabbitmq.NewVHost(name, s) // errors are reported later, when the virtual host change is applied
 	}
 	return compiled
 }

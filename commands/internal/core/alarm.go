@@ -9,7 +9,7 @@ import (
 	"leat/eventstore"
 )
 
-// Sweep intervals.
+// Intervals of the background sweep that handles expired leases, delays and TTLs.
 const (
 	SweepEvery  = 250 * time.Millisecond // longest pause between two sweeps
 	SweepAtMost = 20 * time.Millisecond  // shortest pause after a sweep that found nothing more to do
@@ -65,8 +65,8 @@ func (a *Alarm) arm() {
 	})
 }
 
-// Arrived sets the alarm for new messages, unless the policies of their channels are known to have no short TTL. It is
-// a subscriber of the notifier, which reports AnyChannel after a change of a policy.
+// Arrived requests an early expiry sweep for new messages, unless their channels are known to have no short TTL. The
+// notifier calls it, and passes AnyChannel after a policy change.
 func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -22,7 +22,7 @@ type Channel struct {
 	Linked       bool    // the channel has an enabled outgoing link
 	Expires      bool    // the broker deletes the queue when it is unused
 	Limited      bool    // a queue that takes one publish at a time, because it has a limit
-	KeysBounded  bool    // an ack may make other messages of its key deliverable
+	KeysBounded  bool    // keyConcurrency is set, so an ack may unblock other messages of its key
 	PublishRate  float64 // messages per second of each producer; 0: no limit
 	DeliveryRate float64 // messages per second; 0: no limit
 }
@@ -83,7 +83,7 @@ func (c *ChannelCache) Find(ctx context.Context, db stmt.Querier, name string) (
 	if err != nil {
 		return Channel{}, err
 	}
-	if _, inTx := db.(pgx.Tx); !inTx { // a transaction may see a channel that is never committed
+	if _, inTx := db.(pgx.Tx); !inTx { // cache only outside transactions, which may see a channel that never commits
 		c.mu.Lock()
 		if c.forgotten == forgotten { // do not cache a result that raced with an invalidation
 			c.byName[name] = ch

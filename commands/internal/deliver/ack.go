@@ -67,8 +67,8 @@ type ackJob struct {
 	settlement
 	statuses  []status
 	position  eventstore.Position
-	freed     bool // some FIFO key of the batch has more messages
-	committed bool // the acks have committed together with their poll's claim
+	freed     bool // the batch's acks unblocked more messages of some FIFO key
+	committed bool // the acks have committed in the same transaction as their poll
 }
 
 func (a *ackJob) Size() (items, weight int) { return len(a.receipts), 0 }

@@ -9,7 +9,8 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// carryWait is how long acks wait for the claim of their poll to begin. The dispatcher may be busy with a slow claim.
+// carryWait is how long acks that were sent with a poll wait to share its transaction. The queue's dispatcher may be
+// busy with a slow query.
 const carryWait = 100 * time.Millisecond
 
 // PollResult is the result of a poll that carries acks.
@@ -66,19 +67,20 @@ func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollReque
 	return result, err
 }
 
-// attempt is the result of the first claim of an AckAndPoll.
+// attempt is the result of AckAndPoll's first try to ack and lease messages in one transaction.
 type attempt struct {
 	acks       *ackJob // nil unless the acks are known to have committed
 	deliveries []Delivery
 	err        error
 }
 
-// carry has the dispatcher run one claim together with the poll's acks, if it can do so right away. It fails only if
-// the context ends.
+// carry has the queue's dispatcher run the acks and the poll in one transaction, if it can do so right away. It fails
+// only if the context ends.
 func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, began time.Time) (attempt, error) {
 	w := newWaiter(req, began.Add(req.Wait))
 	w.ack = &ackJob{settlement: s}
-	// A claim by key may wait for a lock that precedes an ack's locks in the lock order.
+	// A poll with a key filter cannot share the acks' transaction: it may wait for a lock that must be taken before
+	// theirs.
 	if usable := !w.filters() && !dl.crowded(s.channel) && dl.tracker.Touch(ctx, s.channel, 0) == nil; !usable {
 		return attempt{}, nil
 	}
@@ -101,8 +103,9 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 	}
 }
 
-// crowded reports whether a FIFO queue's dispatcher is busy with large claims, which run one at a time. FIFO acks cost
-// almost as much as claims, so they are then sent in a separate round, in parallel with the claim instead of before it.
+// crowded reports whether a FIFO queue is busy with large claims (queries that lease messages), which run one at a
+// time. FIFO acks cost almost as much, so they then run in a separate transaction, in parallel with the claim instead
+// of before it.
 func (dl *Deliverer) crowded(ch core.Channel) bool {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -135,7 +138,7 @@ func (dl *Deliverer) finishAck(ctx context.Context, s settlement, tried attempt,
 	return result, err
 }
 
-// recall removes a waiter, unless a claim for it runs.
+// recall removes a waiting poll, unless messages are being leased for it right now.
 func (d *dispatcher) recall(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -149,8 +152,8 @@ func (d *dispatcher) recall(w *waiter) bool {
 // carries reports whether the waiter has acks that have not committed.
 func (w *waiter) carries() bool { return w.ack != nil && !w.ack.committed }
 
-// carried returns the acks to commit with a claim for these waiters. It also rewinds the scan to the acked messages,
-// because a FIFO key's next message may directly follow them.
+// carried returns the acks that were sent with these polls, to commit together with their deliveries. It also rewinds
+// the queue scan to the acked messages, because a FIFO key's next message may directly follow them.
 func (d *dispatcher) carried(group []*waiter) (acks []*ackJob) {
 	for _, w := range group {
 		if !w.carries() {
@@ -166,7 +169,8 @@ func (d *dispatcher) carried(group []*waiter) (acks []*ackJob) {
 	return acks
 }
 
-// dismissCarriers completes the waiters whose acks would be delayed by a long claim, and returns the other waiters.
+// dismissCarriers completes the waiting polls that came with acks, so that a slow queue scan does not delay those acks.
+// It returns the other polls.
 func (d *dispatcher) dismissCarriers(line []*waiter) []*waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()

@@ -26,8 +26,8 @@ type claimJob struct {
 	from    *bounds              // where the scan begins; nil: a full scan
 	grain   int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
 	likely  int                  // how many messages the claim will probably find
-	settled *eventstore.Position // receives the settled position from before the claim; nil: do not read it
-	commit  *commitWatch         // nil: the claim has not begun, or the caller commits it
+	settled *eventstore.Position // if not nil, receives the position up to which the log was final before the claim
+	commit  *commitWatch         // detects a slow commit; nil before the claim begins, or if the caller commits
 }
 
 func (c *claimJob) full() bool { return c.from == nil }
@@ -99,7 +99,7 @@ func (w *waiter) cut(all bool) {
 	w.excess = receiptsOf(w.deliveries[n:])
 	w.deliveries = w.deliveries[:n]
 	if n > 0 {
-		w.want = n // treat the waiter as fully served
+		w.want = n // the short result must not be mistaken for an empty queue
 	}
 }
 
@@ -130,7 +130,7 @@ type claimed struct {
 	headers                       []byte // nil: the message has no headers, or they come with its payload
 	payload                       []byte // nil: the payload is too large for this row
 	causes                        []byte
-	restored                      int64 // a restore may have lost deliveries of the messages up to this id
+	restored                      int64 // a database restore may have lost the delivery records of messages up to this ID
 }
 
 func (c *claimJob) scan(rows pgx.Rows) error {
@@ -252,7 +252,7 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 	_, err = pgx.ForEachRow(rows, []any{&id, &headers, &payload}, func() error {
 		for _, d := range bare[id] {
 			d.Payload = payload
-			if headers != nil && len(d.Headers) == len(noHeaders) { // otherwise the claim has merged the headers already
+			if headers != nil && len(d.Headers) == len(noHeaders) { // if d already has headers, the claim query has merged these into them
 				d.Headers = headers
 			}
 		}
@@ -267,7 +267,7 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 // claimed long ago. A scan from the start would read all of them again.
 type bounds [check.MaxPriority + 1]int64
 
-// array is the parameter of leat_core.claim.
+// array returns the scan's start IDs as an argument for leat_core.claim.
 func (b *bounds) array() []int64 {
 	if b == nil {
 		return nil
@@ -275,8 +275,8 @@ func (b *bounds) array() []int64 {
 	return b[:]
 }
 
-// last returns the scan bound of the lowest priority that has one, or 0. Claims have also passed that ID at every
-// higher priority. An empty claim would not prove this, because the queue may have been paused.
+// last returns the message ID at which scans start for the lowest priority that has one, or 0. Scans of all higher
+// priorities have also passed that ID. An empty scan would not prove this, because the queue may have been paused.
 func (b *bounds) last() int64 {
 	for _, id := range slices.Backward(b[:]) {
 		if id != 0 {
@@ -286,19 +286,20 @@ func (b *bounds) last() int64 {
 	return 0
 }
 
-// lower moves the bounds back to a message that may be ready again. The rank of the message
-// is not known, so it moves the bounds of all ranks.
+// lower rewinds the scan's start IDs to a message that may be ready again. Its priority is unknown, so all priorities
+// are rewound.
 func (b *bounds) lower(message int64) {
 	for rank := range b {
 		b[rank] = min(b[rank], message)
 	}
 }
 
-// follow advances the scan bounds to the first claimed message of each rank. Earlier messages are gone or leased to
-// another consumer. A FIFO queue has only one rank.
+// follow advances each priority's scan start to the first message just claimed at that priority. Earlier messages are
+// gone or leased to another consumer. A FIFO queue has only one priority.
 //
-// The bounds never pass the settled position from before the claim, because later messages may still be uncommitted.
-// Otherwise a claim could miss such a message, and deliver a later one from the same publisher first.
+// The start never passes settled, the position up to which the log was final before the claim, because later messages
+// may still be uncommitted. Otherwise a claim could miss such a message, and deliver a later one from the same
+// publisher first.
 func (b *bounds) follow(waiters []*waiter, fifo bool, settled eventstore.Position) {
 	var seen bounds
 	for _, w := range waiters {
@@ -308,7 +309,7 @@ func (b *bounds) follow(waiters []*waiter, fifo bool, settled eventstore.Positio
 			if fifo {
 				rank = 0
 			}
-			if rank >= 0 && (seen[rank] == 0 || id < seen[rank]) { // priorities above 9 have no bounds
+			if rank >= 0 && (seen[rank] == 0 || id < seen[rank]) { // priorities above 9 have a negative rank, and no scan start is kept for them
 				seen[rank] = id
 			}
 		}

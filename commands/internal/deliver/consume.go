@@ -70,8 +70,8 @@ type Consumer struct {
 	outstanding   outstanding
 	closed        bool
 	revoked       []Revocation // revocations not yet passed to onRevoke
-	coolDownUntil time.Time    // end of the cool-down after its messages were revoked
-	relieving     bool         // an operator is still releasing its messages, so the cool-down cannot end yet
+	coolDownUntil time.Time    // after its messages were revoked, the consumer gets none until this time
+	relieving     bool         // an operator is still releasing this consumer's messages, so deliveries stay paused
 	silence       silence
 	held          longHold
 	waiting       bool          // Next is running
@@ -309,7 +309,7 @@ func (c *Consumer) more() {
 	}
 }
 
-// settlement checks receipts. They may belong to any consumer of the queue.
+// settlement validates receipts for an ack, nack or the like. They may belong to any consumer of the queue.
 func (c *Consumer) settlement(receipts []string) (settlement, error) {
 	s, err := c.deliverer.checkSettle(SettleRequest{Queue: c.request.Queue, Actor: c.request.Consumer, Receipts: receipts}, "receipts")
 	s.channel = c.channel
@@ -336,7 +336,8 @@ func (c *Consumer) ack(ctx context.Context, s settlement) (SettleResult, error) 
 	return result, err
 }
 
-// Nack is Broker.Nack for the consumer's queue. Outstanding deliveries change as with Ack.
+// Nack is Broker.Nack for the consumer's queue. Once it returns a result, all its receipts free their prefetch slots,
+// even failed ones.
 func (c *Consumer) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
 	s, err := c.settlement(req.Receipts)
 	if err != nil {
@@ -352,13 +353,14 @@ func (c *Consumer) Nack(ctx context.Context, req NackRequest) (SettleResult, err
 	return result, err
 }
 
-// Release is Broker.Release for the consumer's queue. Outstanding deliveries change as with
-// Ack.
+// Release is Broker.Release for the consumer's queue. Once it returns a result, all its receipts free their prefetch
+// slots, even failed ones.
 func (c *Consumer) Release(ctx context.Context, receipts []string) (SettleResult, error) {
 	return c.Snooze(ctx, receipts, 0)
 }
 
-// Snooze is Broker.Snooze for the consumer's queue. Outstanding deliveries change as with Ack.
+// Snooze is Broker.Snooze for the consumer's queue. Once it returns a result, all its receipts free their prefetch
+// slots, even failed ones.
 func (c *Consumer) Snooze(ctx context.Context, receipts []string, delay time.Duration) (SettleResult, error) {
 	s, err := c.settlement(receipts)
 	if err != nil {

@@ -39,8 +39,8 @@ func (c *Consumer) ExtendPrefetched(
 	if running != nil {
 		times = make([]pgtype.Interval, len(s.receipts))
 		for i, r := range s.receipts {
-			// Other receipts were delivered on another connection, and a reconnect must not reset their timeout.
-			// Rounding lets handlers that started at about the same time share an event.
+			// Report handler running times only for this connection's receipts, so that a reconnect cannot reset the
+			// processing timeout. The times are rounded, so that handlers that started almost together share one event.
 			if mine[r] > 0 {
 				times[i] = stmt.Interval(running(r).Truncate(c.Lease() / 30))
 			}
@@ -90,7 +90,8 @@ func (c *Consumer) extended(e extension, mine map[eventstore.Receipt]int) {
 	defer c.mu.Unlock()
 	for _, f := range e.Failed {
 		r, _ := eventstore.ParseReceipt(f.Receipt) // cannot fail: it was formatted from a Receipt
-		// A handler may ack its message elsewhere, such as in a transaction, and keep running.
+		// Report a failed extension as a lost delivery, unless the message was acked: a handler may ack elsewhere, such
+		// as in a transaction, and keep running.
 		if lost := []eventstore.Receipt{r}; c.outstanding.remove(lost) > 0 && f.Message != failures[outcomeAcked].Message {
 			c.revoke(lost, e.overdue[r])
 		}

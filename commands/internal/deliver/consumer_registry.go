@@ -20,7 +20,7 @@ import (
 type uses struct {
 	mu     sync.Mutex
 	queues map[eventstore.ChannelID]*queueUse
-	grown  bool // a consumer was added since the last census
+	grown  bool // a consumer was added since the consumers were last counted
 }
 
 // queueUse has the consumers of a queue. The mutex of uses guards its fields.
@@ -28,8 +28,8 @@ type queueUse struct {
 	id        eventstore.ChannelID
 	consumers []*Consumer   // in the order of their arrival
 	stale     bool          // leat.queue_uses does not have these consumers yet
-	first     bool          // no other broker has a Single consumer that came earlier
-	writing   chan struct{} // mutex that serializes calls of note
+	first     bool          // no other broker has a single active consumer that registered earlier
+	writing   chan struct{} // mutex that serializes this queue's writes to leat.queue_uses
 }
 
 // queue returns the consumers of a queue. The caller holds mu.
@@ -64,13 +64,13 @@ func (u *uses) remove(c *Consumer) (found bool) {
 		return false
 	}
 	if q.single() == c {
-		q.first = false // a consumer of another broker may be next
+		q.first = false // the next single active consumer may be on another broker
 	}
 	q.consumers, q.stale = slices.Delete(q.consumers, i, i+1), true
 	return true
 }
 
-// single returns the first Single consumer, or nil.
+// single returns the first consumer in single-active-consumer mode, or nil.
 func (q *queueUse) single() *Consumer {
 	if i := slices.IndexFunc(q.consumers, func(c *Consumer) bool { return c.request.Single }); i >= 0 {
 		return q.consumers[i]
@@ -78,7 +78,7 @@ func (q *queueUse) single() *Consumer {
 	return nil
 }
 
-// since returns when the first Single consumer came, or nil.
+// since returns when the first consumer in single-active-consumer mode registered, or nil.
 func (q *queueUse) since() *time.Time {
 	if c := q.single(); c != nil {
 		return c.arrived
@@ -86,7 +86,7 @@ func (q *queueUse) since() *time.Time {
 	return nil
 }
 
-// lead records whether this broker's first Single consumer is also the first across all brokers.
+// lead records whether the queue's single active consumer, the earliest across all brokers, is on this broker.
 func (q *queueUse) lead(first bool) {
 	if q.first != first {
 		q.first = first
@@ -96,7 +96,7 @@ func (q *queueUse) lead(first bool) {
 	}
 }
 
-// leads reports whether a Single consumer may get messages.
+// leads reports whether c is its queue's single active consumer, and so may get messages.
 func (u *uses) leads(c *Consumer) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -134,7 +134,7 @@ set (consumers, exclusive, single_since, used_until, connected) =
     row(excluded.consumers, excluded.exclusive, excluded.single_since, excluded.used_until, excluded.connected)
 returning u.used_until, ` + firstSQL
 
-	// firstSQL says whether the broker of the row u has the Single consumer that came first.
+	// firstSQL tests whether the leat.queue_uses row u belongs to the broker with the earliest single active consumer.
 	firstSQL = `(u.single_since is null or not exists (
     select from leat.queue_uses o
     where o.channel_id = u.channel_id and o.broker <> u.broker and o.single_since < u.single_since))`
@@ -205,7 +205,7 @@ func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 
 const mostListed = 100
 
-// connected describes the first consumers for leat.queue_uses.
+// connected returns the connection details of the first mostListed consumers, as JSON for leat.queue_uses.
 func connected(consumers []*Consumer) string {
 	type connection struct {
 		Consumer string    `json:"consumer"`
@@ -249,11 +249,13 @@ func (dl *Deliverer) unregister(c *Consumer) {
 }
 
 const (
-	// A broker that has just started, or lost its connection, may not be in leat.brokers yet.
+	// Deregisters the consumers of dead brokers after a grace period, because a broker that has just started or lost
+	// its connection may not be in leat.brokers yet.
 	endDeadUsesSQL = `-- commands.endDeadUses` + leaveSQL + `u.broker <> $1
   and u.used_until < clock_timestamp() - $2::interval and leat_core.broker_is_dead(u.broker)`
 
-	// For past uses, only two things matter: the most recent one, and whether the queue ever had a consumer.
+	// Prunes old rows of leat.queue_uses. All that must be kept is a queue's most recent use, and whether it ever had a
+	// consumer.
 	tidyUsesSQL = `-- commands.tidyUses
 delete from leat.queue_uses u
 using leat.channels c
@@ -283,7 +285,7 @@ type ownUse struct {
 	First     bool
 	Timeout   time.Duration // the queue's processing timeout
 	Lease     time.Duration // the queue's default lease
-	Ordered   bool          // the broker has orders in leat.consumer_orders
+	Ordered   bool          // leat.consumer_orders asks this broker to release a consumer's messages
 }
 
 // watchUses deregisters the consumers of dead brokers, processes leat.consumer_orders, and activates Single consumers
@@ -326,7 +328,7 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	dl.uses.checkLongHolds()
 	for _, q := range dl.uses.compare(rows) {
 		switch err := dl.note(ctx, q); {
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // consumers with a full prefetch window would not notice on their own
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // end the consumers: those with a full prefetch would not notice
 			dl.uses.end(q, err)
 		default:
 			errs = append(errs, err)

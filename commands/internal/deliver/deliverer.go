@@ -19,19 +19,19 @@ type Deliverer struct {
 	tracker         *usage.Tracker
 	uses            uses
 	useScan         quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by watchUses
-	rounds          *batch.Coalescer[batch.Job] // batches acks and short claims into shared transactions
+	rounds          *batch.Coalescer[batch.Job] // batches acks and fast delivery queries into shared transactions
 	blockedAckSlots chan struct{}               // semaphore for transactions of acks that are blocked by a lock
-	claims          chan struct{}               // one slot for each long claim, so that claims leave connections for other commands
+	claims          chan struct{}               // semaphore for slow delivery queries, so that other commands still get connections
 	obeying         sync.Mutex                  // held while processing leat.consumer_orders
 
-	roundTimeout time.Duration // statement timeout of a claim in a shared round
+	roundTimeout time.Duration // statement timeout of a delivery query in a shared transaction
 
 	mu          sync.Mutex
 	dispatchers map[eventstore.ChannelID]*dispatcher
 	blockedAcks map[eventstore.ChannelID]*blockedAcks
 	idleAcksAt  time.Time     // time of the next or last flush of idle consumers' acks
 	checking    bool          // the fallbackCheck goroutine is running
-	checkNow    chan struct{} // triggers an immediate fallback check
+	checkNow    chan struct{} // triggers an immediate check for messages that arrived without a wake-up
 }
 
 // New returns a Deliverer.
@@ -52,7 +52,8 @@ func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	return dl
 }
 
-// roundBatches limits the concurrent rounds, and also the concurrent batches of blocked acks.
+// roundBatches limits the concurrent rounds (transactions shared by acks and deliveries), and also the concurrent
+// batches of acks that wait for a lock.
 const roundBatches = 2
 
 // Run keeps the other brokers informed of this one's consumers, until the context ends.

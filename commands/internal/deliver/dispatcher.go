@@ -14,42 +14,43 @@ import (
 
 // Dispatcher intervals and limits.
 const (
-	fallbackEvery = time.Second            // polling interval of a waiting poll or the fallback check, in case no wake-up arrives
+	fallbackEvery = time.Second            // how often to check for messages that arrived without a wake-up
 	retryEvery    = 250 * time.Millisecond // retry interval while the views or the database are unavailable
 	claimTimeout  = 10 * time.Second
-	claimWaiters  = 100  // how many waiters a claim serves
-	claimMessages = 2000 // how many messages a claim asks for
-	claimShare    = 100  // each waiter's guaranteed share of claimMessages
-	settledEvery  = 64   // every nth claim reads the settled position, which takes 0.1 ms
+	claimWaiters  = 100  // maximum waiting polls served by one claim (query that leases messages)
+	claimMessages = 2000 // maximum messages that one query leases for a group of polls
+	claimShare    = 100  // each waiting poll's guaranteed share of the claimMessages limit
+	settledEvery  = 64   // every nth delivery query also reads how far the log is final, which takes 0.1 ms
 	unlimited     = 1 << 30
 )
 
-// dispatcher serves the polls of one queue. It runs one claim at a time for all waiting
-// polls, whenever messages may have become ready.
+// dispatcher serves the polls of one queue. Whenever messages may have become ready, it runs one claim (a query that
+// leases messages) at a time for all waiting polls.
 type dispatcher struct {
 	deliverer *Deliverer
 	channel   core.Channel
 	woken     chan struct{} // holds one wake-up
-	turn      sync.Mutex    // held during an attempt or a Reservation
+	turn      sync.Mutex    // held while the dispatcher, or a publish with a Reservation, delivers messages
 
 	// Guarded by the Deliverer's mu.
 	waiters    []*waiter // by priority, then in the order of their arrival
 	running    bool
-	resting    bool      // asleep until woken; meanwhile the fallback check looks for messages
-	checked    bool      // the fallback check has covered the queue during this sleep
-	large      bool      // the last claim has found enough messages to be worth a commit of its own
+	resting    bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
+	checked    bool      // the periodic check of all queues has covered this one since it went to sleep
+	large      bool      // the last delivery query found enough messages to justify its own commit
 	most       int       // maximum messages per waiter; lower if messages are large
 	returned   int64     // lowest ID of the messages released since the last claim
-	emptySince time.Time // when the last claim found too few messages; zero after a wake-up
+	emptySince time.Time // when a delivery query last emptied the queue; zero after a wake-up
 	gatherer   batch.Gatherer
 
-	// State for direct delivery (Reservation), also guarded by the Deliverer's mu.
-	spare     int           // the fair share of messages for a waiter that the last claim left empty-handed
-	reserveAt time.Time     // there is no Reservation before this time
-	attempted chan struct{} // closed when the attempt ends
+	// State for direct delivery, in which a publish hands messages straight to a waiting poll (Reservation). Guarded by
+	// the Deliverer's mu.
+	spare     int           // fair share of messages for a poll that the last query left unserved; 0 if none was
+	reserveAt time.Time     // publishes may not deliver directly to a waiting poll before this time
+	attempted chan struct{} // closed when the dispatcher's current or next delivery attempt ends
 
-	// These fields belong to the dispatcher's goroutine. A Reservation may use those that the goroutine changes only
-	// while holding turn.
+	// These fields belong to the dispatcher's goroutine. A publish that delivers directly (Reservation) may use those
+	// that change only under the turn mutex.
 	from     bounds
 	settled  eventstore.Position // no uncommitted message is at or below this position
 	claims   int
@@ -58,15 +59,15 @@ type dispatcher struct {
 	flow     flow
 	failed   bool // the last attempt met a temporary error
 	doubtful bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
-	short    bool // the last claim was a bounded scan and found too few messages
-	likely   int  // how many messages the last claim found
-	evicted  bool // a claim was evicted from its round, and none has succeeded since
+	short    bool // the last scan skipped the start of the queue, and found fewer messages than requested
+	likely   int  // messages found by the last delivery query, as an estimate for the next
+	evicted  bool // a delivery query was dropped from a shared transaction, and none has succeeded since
 
 	keysBounded bool // the queue has keyConcurrency now
 
 	rate      core.Rate // delivery rate limiter
 	perSecond float64   // this broker's share of the queue's delivery rate; 0: there is no limit
-	room      int       // how many messages this round may still deliver
+	room      int       // how many more messages the rate limit allows in this delivery attempt
 }
 
 // wake makes the dispatcher check for messages again. The caller holds the Deliverer's mu.
@@ -98,7 +99,7 @@ func (d *dispatcher) run() {
 	}
 }
 
-// attempt serves the waiters once.
+// attempt makes one attempt to deliver messages to the waiting polls.
 func (d *dispatcher) attempt() {
 	d.gather()
 	d.turn.Lock()
@@ -144,7 +145,7 @@ func (d *dispatcher) rest() (pause time.Duration, needed bool) {
 	return pause, d.running
 }
 
-// round makes one claim attempt for each waiter. It returns only temporary errors.
+// round tries once to lease messages for each waiting poll. It returns only temporary errors.
 func (d *dispatcher) round() error {
 	d.short = false
 	d.bound()
@@ -166,7 +167,7 @@ func (d *dispatcher) round() error {
 			return nil
 		}
 		if len(group) == 0 {
-			continue // the waiters have left
+			continue // all polls of this group have stopped waiting
 		}
 		_, err := d.claimAlone(&claimJob{channel: d.channel, waiters: group, grain: 1})
 		if d.conclude(group, err); temporary(err) {
@@ -205,7 +206,8 @@ func (d *dispatcher) waiting() (open, filtering []*waiter) {
 	return open, filtering
 }
 
-// take marks the next waiters for one claim, all of one priority. rest are the waiters behind them.
+// take selects and marks the next waiting polls to serve with one query, all of the same priority. rest are the polls
+// behind them.
 func (d *dispatcher) take(line []*waiter) (group, rest []*waiter) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -246,10 +248,10 @@ func ration(group []*waiter) {
 	}
 }
 
-// serve claims messages for waiters without a key filter, until none are left.
+// serve leases messages for the waiting polls that have no key filter, until none are left.
 //
-// A bounded scan may miss messages. That is fine for waiters that can wait for the next full scan. If a waiter needs
-// its response now, serve runs a full scan at once.
+// A scan that resumes from the previous position may miss messages. That is fine for polls that can wait for the next
+// full scan. If a poll needs its response now, serve runs a full scan at once.
 func (d *dispatcher) serve(line []*waiter) error {
 	_, full := d.full.Due(time.Now())
 	for len(line) > 0 {
@@ -302,7 +304,7 @@ func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration,
 	}
 	d.large = d.likely >= batch.MinItems
 	if len(served) > 0 {
-		if enough && !d.large && served[0].ack != nil { // these callers poll again at once, and a small claim costs little more for twice as many polls
+		if enough && !d.large && served[0].ack != nil { // ack-and-poll callers return at once, and batching them with others is cheap
 			d.gatherer.Merge(max(0, len(d.waiters)-len(served)))
 		}
 		d.gatherer.Done(len(served), took)
@@ -344,7 +346,7 @@ func (d *dispatcher) conclude(waiters []*waiter, err error) {
 	defer dl.mu.Unlock()
 	if core.IsGone(err) && dl.dispatchers[d.channel.ID] == d {
 		delete(dl.dispatchers, d.channel.ID)
-		d.wake() // for waiters that came meanwhile
+		d.wake() // polls that arrived meanwhile must also learn that the queue is gone
 	}
 	d.doubtful = d.doubtful || uncertain(err)
 	now, delivered := time.Now(), 0

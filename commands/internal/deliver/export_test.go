@@ -6,16 +6,16 @@ import (
 	"leat/eventstore"
 )
 
-// Flow is for tests without a database.
+// Flow exposes the delivery rate tracker to unit tests.
 type Flow struct{ f flow }
 
 // Add exports add.
 func (f *Flow) Add(now time.Time, messages int) { f.f.add(now, messages) }
 
-// Grain exports grain.
+// Grain exposes the round-robin quantum (messages per waiting poll) to tests.
 func (f *Flow) Grain(now time.Time, waiters int) int { return f.f.grain(now, waiters) }
 
-// Outstanding is for tests without a database.
+// Outstanding exposes a consumer's set of unsettled deliveries to unit tests.
 type Outstanding struct{ o outstanding }
 
 // NewOutstanding exports newOutstanding.

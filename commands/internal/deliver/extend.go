@@ -59,7 +59,8 @@ type extension struct {
 	overdue map[eventstore.Receipt]bool
 }
 
-// extendSettlement extends leases. running has an element for each receipt, as leat_core.extend_to_timeout describes, or is nil.
+// extendSettlement extends leases. running is nil, or gives for each receipt how long a handler has had the message
+// (see leat_core.extend_to_timeout).
 func (dl *Deliverer) extendSettlement(ctx context.Context, s settlement, lease pgtype.Interval, running []pgtype.Interval) (e extension, err error) {
 	deliveries, messages := columns(s.receipts)
 	var (

@@ -157,7 +157,7 @@ func (dl *Deliverer) resting() (queues, unchecked []eventstore.ChannelID) {
 		if !d.checked {
 			d.checked, unchecked = true, append(unchecked, id)
 		}
-		if queues = append(queues, id); len(d.waiters) == 0 { // a Reservation has served the last waiter
+		if queues = append(queues, id); len(d.waiters) == 0 { // a publish has delivered directly to the last waiting poll
 			d.nudge()
 		}
 	}

@@ -15,7 +15,7 @@ select leat_core.ready_keys($1, $2)`
 // waiter that needs its response now always gets a claim.
 func (d *dispatcher) promising(filtering []*waiter) []*waiter {
 	if !slices.ContainsFunc(filtering, func(w *waiter) bool { return !slices.Equal(w.req.RoutingKeys, filtering[0].req.RoutingKeys) }) {
-		return filtering // all want the same keys, so one claim serves them
+		return filtering // all polls want the same keys, so one delivery query serves them
 	}
 	var keys, found []string
 	for _, w := range filtering {
@@ -25,7 +25,7 @@ func (d *dispatcher) promising(filtering []*waiter) []*waiter {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	if err := stmt.QueryRow(ctx, dl.env.Pool, readyKeysSQL, []any{d.channel.ID, keys}, &found); err != nil {
-		return filtering // the claims will report the error
+		return filtering // ignore the error: the delivery queries for these polls will report it
 	}
 	ready := make(map[string]bool, len(found))
 	for _, key := range found {

@@ -74,7 +74,7 @@ func (dl *Deliverer) nackSettlement(ctx context.Context, s settlement, req NackR
 			dl.returned(s.channel.ID, s.receipts)
 		}
 		dl.env.Notifier.Committed(s.channel.ID)
-		if req.Action == RetryAction && (req.Delay == nil || core.Short(*req.Delay)) { // the policy's backoff may be short too
+		if req.Action == RetryAction && (req.Delay == nil || core.Short(*req.Delay)) { // sweep early if the retry may be due soon; a nil Delay uses the policy's backoff
 			dl.env.Alarm.Set()
 		}
 	}

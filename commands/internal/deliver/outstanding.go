@@ -39,7 +39,7 @@ func newOutstanding() outstanding {
 	return outstanding{of: map[eventstore.MessageID]holding{}}
 }
 
-// find returns the holding of a receipt. Its group is nil unless the receipt is outstanding.
+// find returns the delivery record for a receipt. Its group is nil unless the receipt is outstanding.
 func (o *outstanding) find(r eventstore.Receipt) holding {
 	if h := o.of[r.Message]; h.delivery == r.Delivery {
 		return h

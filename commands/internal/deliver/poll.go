@@ -37,7 +37,7 @@ type Delivery struct {
 	Attempt         int // 1 at the first delivery
 	PublishedAt     time.Time
 	LeaseUntil      time.Time
-	CausedBy        []eventstore.MessageID // a copy has the causes of its origin
+	CausedBy        []eventstore.MessageID // IDs of the messages that caused this one; a copy inherits them from the original
 	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
 	// older than the last restore or asynchronous failover of the database, which can lose the record of a delivery.
 	Redelivered bool
@@ -59,7 +59,7 @@ func (dl *Deliverer) Poll(ctx context.Context, req PollRequest) ([]Delivery, err
 
 // poll serves a validated request.
 func (dl *Deliverer) poll(ctx context.Context, req PollRequest) ([]Delivery, error) {
-	if req.Wait > 0 && eventstore.IsName(req.Queue) { // DeleteAfter may be set on the queue during the wait
+	if req.Wait > 0 && eventstore.IsName(req.Queue) { // always count the wait as a use: the queue may get an idle timeout meanwhile
 		dl.tracker.Add(req.Queue, 1)
 		defer dl.tracker.Add(req.Queue, -1)
 	}

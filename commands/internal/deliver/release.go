@@ -47,9 +47,9 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 	return result, err
 }
 
-// returned rewinds the next bounded scan to before the released messages, so that they are delivered ahead of newer
-// ones. Call it before the release, because a claim may see the messages at once, and again afterwards, in case a claim
-// ran concurrently.
+// returned rewinds the next queue scan to before the released messages, so that they are delivered ahead of newer ones.
+// Call it before the release, because a scan may see the messages at once, and again afterwards, in case a scan ran
+// concurrently.
 func (dl *Deliverer) returned(queue eventstore.ChannelID, receipts []eventstore.Receipt) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -62,7 +62,7 @@ func (dl *Deliverer) returned(queue eventstore.ChannelID, receipts []eventstore.
 	}
 }
 
-// Limits on how giveBack releases and retries.
+// Limits for releasing the messages of a consumer that went away, and for retrying that release.
 const (
 	giveBackWithin = 5 * time.Second
 	giveBackEvery  = 100 * time.Millisecond

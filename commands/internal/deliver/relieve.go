@@ -161,7 +161,7 @@ set connections = $3, released = $4
 where o.broker = $1 and o.request = $2`
 )
 
-// order is a row of leat.consumer_orders.
+// order is a request to release a consumer's messages: a row of leat.consumer_orders.
 type order struct {
 	Request           string
 	Queue             eventstore.ChannelID

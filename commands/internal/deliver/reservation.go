@@ -9,14 +9,14 @@ import (
 
 // Limits of direct delivery, in which a publish hands its messages straight to a waiting consumer.
 const (
-	maxDirectMessages = 100                   // maximum batch size; above it, a separate claim adds little
-	reserveWait       = 10 * time.Millisecond // how long Reserve waits for a pending claim
+	maxDirectMessages = 100                   // largest publish delivered directly; above it, a separate query adds little cost
+	reserveWait       = 10 * time.Millisecond // how long Reserve waits for the queue's pending delivery attempt
 	reserveBackoff    = 50 * time.Millisecond // pause after the database has refused a direct delivery
 )
 
-// Reservation holds a waiting consumer for a publish, which delivers its messages in its own transaction
-// (leat_core.deliver_parcel). That saves the claim. It takes the place of one attempt of the queue's dispatcher, which
-// waits meanwhile. A nil Reservation stands for no consumer.
+// Reservation holds a waiting consumer for a publish, which then delivers its messages in its own transaction
+// (leat_core.deliver_parcel). That saves a separate query to lease them. It replaces one delivery attempt of the
+// queue's dispatcher, which waits meanwhile. A nil Reservation means no consumer.
 type Reservation struct {
 	dispatcher *dispatcher
 	waiter     *waiter
@@ -24,9 +24,11 @@ type Reservation struct {
 	leave      func()
 }
 
-// Reserve returns the consumer that a claim would give all of a queue's next messages to, or nil. The caller must call
-// Deliver. If blocking is true, it waits for a pending claim that will probably leave such a consumer. Otherwise the
-// claim for one publish would prevent direct delivery of the next, and so on for as long as the queue is busy.
+// Reserve reserves the waiting consumer that would get all of a queue's next messages, so that a publish can deliver to
+// it directly. It returns nil if there is none. The caller must call Deliver.
+//
+// If blocking is true, it first waits for a pending delivery query that will probably leave such a consumer. Otherwise,
+// on a busy queue, the query triggered by each publish would prevent direct delivery of the next.
 func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking bool) *Reservation {
 	dl.mu.Lock()
 	d := dl.dispatchers[queue]
@@ -89,7 +91,8 @@ func (d *dispatcher) reserve(messages int) *waiter {
 // Queue returns the name of the queue.
 func (r *Reservation) Queue() string { return r.dispatcher.channel.Name }
 
-// AppendArgs appends the parameters drained, consumer and lease of leat_core.write_messages.
+// AppendArgs appends the direct delivery arguments of leat_core.write_messages: the message ID that queue scans have
+// reached, the consumer and the lease.
 func (r *Reservation) AppendArgs(args []any) []any {
 	if r == nil {
 		return append(args, nil, nil, nil)
@@ -113,7 +116,7 @@ func (r *Reservation) Deliver(deliveries []Delivery, err error) {
 		r.waiter.ends = r.commit.began.Add(deliveries[0].LeaseUntil.Sub(deliveries[0].PublishedAt))
 	}
 	if r.commit.slow() {
-		go r.end(err) // the publisher does not wait for the new lease
+		go r.end(err) // restarting the lease after a slow commit must not block the publisher
 	} else {
 		r.end(err)
 	}

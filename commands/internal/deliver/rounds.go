@@ -11,17 +11,17 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// Limits of a round, the transaction that acks and claims share.
+// Limits of a round: a transaction shared by acks and claims (queries that lease messages).
 const (
-	roundClaims   = 64                     // maximum number of queues per round
-	roundTimeout  = 500 * time.Millisecond // statement timeout of each claim
-	roundFailures = 4                      // failed claims after which all are evicted, so that the acks can commit
+	roundClaims   = 64                     // maximum number of queues that deliver in one shared transaction
+	roundTimeout  = 500 * time.Millisecond // statement timeout of each delivery query in a shared transaction
+	roundFailures = 4                      // after this many delivery queries fail, a shared transaction commits only acks
 )
 
-// newRounds makes the coalescer for acks and short claims, which consumers send all the
-// time. The jobs of a round share a transaction and a round trip, which cost as much as the
-// jobs themselves. Acks come first, because they may wait for locks: no claimed messages
-// wait with them. So a claim also finds the FIFO keys that the acks have freed.
+// newRounds creates the batcher for acks and short claims (queries that lease messages), which consumers send
+// constantly. Each batch, or round, shares a transaction and a round trip, which cost as much as the jobs themselves.
+// Acks run first, so that no claimed messages are held up while an ack waits for a lock. Claims thus also see the FIFO
+// keys that the acks have unblocked.
 func (dl *Deliverer) newRounds() *batch.Coalescer[batch.Job] {
 	return &batch.Coalescer[batch.Job]{
 		Parallel:  roundBatches,
@@ -34,17 +34,18 @@ func (dl *Deliverer) newRounds() *batch.Coalescer[batch.Job] {
 	}
 }
 
-// roundClaim is a claim in a round, with the acks that its polls carry.
+// roundClaim is one queue's claim (query that leases messages) in a shared transaction, with the acks sent along with
+// its polls.
 type roundClaim struct {
 	*claimJob
 	acks        []*ackJob
 	keysBounded bool          // the queue has keyConcurrency
 	took        time.Duration // for a full scan: the transaction's duration, minus the full scans of other queues
-	evicted     bool          // the claim failed or timed out, so the round was retried without it and its acks
+	evicted     bool          // this query failed or timed out, so the transaction was retried without it and its acks
 }
 
-// Size gives a queue with keyConcurrency so much weight that a round can hold only one, because its claim takes up to
-// 1,024 locks.
+// Size weights a queue with keyConcurrency so heavily that a shared transaction holds only one, because delivering from
+// it takes up to 1,024 locks.
 func (c *roundClaim) Size() (items, weight int) {
 	items = c.likely
 	for _, a := range c.acks {
@@ -56,7 +57,8 @@ func (c *roundClaim) Size() (items, weight int) {
 	return items, 1
 }
 
-// round runs jobs in one transaction. If a claim fails, it repeats the transaction without that claim.
+// round runs acks and claims (queries that lease messages) in one transaction. If a claim fails, it retries the
+// transaction without it.
 func (dl *Deliverer) round(jobs []batch.Job) error {
 	var (
 		acks   []*ackJob
@@ -67,7 +69,7 @@ func (dl *Deliverer) round(jobs []batch.Job) error {
 		case *ackJob:
 			acks = append(acks, j)
 		case *roundClaim:
-			if !j.evicted { // the coalescer may repeat the jobs one by one
+			if !j.evicted { // when a failed batch is retried job by job, skip jobs already dropped from it
 				claims = append(claims, j)
 			}
 		}
@@ -93,11 +95,13 @@ func timedOut(err error) bool {
 	return ok && pg.Code == "57014" // query_canceled
 }
 
-// The limits keep a blocked or slow queue from holding up the others. They apply to each later statement of the transaction.
+// These timeouts keep a blocked or slow queue from holding up the others in a shared transaction. They apply to each
+// later statement in it.
 const limitClaimsSQL = `-- commands.limitClaims
 select clock_timestamp(), set_config('lock_timeout', '100ms', true), set_config('statement_timeout', $1::bigint::text, true)`
 
-// commitRound runs the transaction of a round. failed is the index of the claim whose statement failed, or -1.
+// commitRound runs acks and claims (queries that lease messages) in one transaction. failed is the index of the claim
+// that failed, or -1.
 func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed int, err error) {
 	var statements []stmt.Statement
 	lone := len(acks) == 0 && len(claims) == 1
@@ -112,7 +116,7 @@ func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed i
 	timeout := []any{dl.roundTimeout.Milliseconds()}
 	clock := make([]time.Time, len(claims)+1) // database time before each claim; read only around full scans
 	for i, c := range claims {
-		if c.commit == nil { // a retried claim keeps its commit watch
+		if c.commit == nil { // on a retry, keep the existing slow-commit timer
 			c.commit = dl.watchCommit(c.channel.ID)
 		}
 		if c.full() || i == 0 && !lone || i > 0 && claims[i-1].full() {
@@ -132,8 +136,8 @@ func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed i
 	return failed, err
 }
 
-// timeScans attributes a round's duration to its full scans, so that a slow scan excludes only its own queue from
-// shared rounds.
+// timeScans attributes a shared transaction's duration to its full queue scans, so that only the slow queue is excluded
+// from future shared transactions.
 func timeScans(claims []*roundClaim, clock []time.Time, total time.Duration) {
 	for i, c := range claims {
 		if c.took = 0; c.full() && len(claims) > 1 {

@@ -9,18 +9,20 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// maxSharedScan is how long a queue's last full scan may have taken if the next one is to run in a round.
+// maxSharedScan is the longest that a queue's last full scan may have taken for the next one to share a transaction
+// with other queues.
 const maxSharedScan = 50 * time.Millisecond
 
-// errEvicted means that a claim and its acks were dropped from a shared round without effect, and must run separately.
+// errEvicted means that a claim (query that leases messages) and its acks were dropped from a shared transaction
+// without effect, and must run separately.
 var errEvicted = errors.New("the claim has left its round")
 
-// shares reports whether the next scan runs in a shared round, where it can delay other queues.
+// shares reports whether the queue's next scan runs in a shared transaction, where it can delay other queues.
 func (d *dispatcher) shares(full bool) bool {
 	return !d.evicted && (!full || d.full.Took <= maxSharedScan)
 }
 
-// scan runs one claim for waiters that take any message.
+// scan runs one query that leases messages for waiting polls without a key filter.
 func (d *dispatcher) scan(group []*waiter, full bool) error {
 	d.releases.Wait()
 	job := &claimJob{channel: d.channel, waiters: group, likely: d.likely, grain: d.flow.grain(time.Now(), len(group))}
@@ -52,8 +54,8 @@ func (d *dispatcher) scan(group []*waiter, full bool) error {
 	return nil
 }
 
-// claimInRound runs a short claim, in one transaction with acks and other claims. start leaves out the time that
-// it has waited for other queues.
+// claimInRound leases messages with a fast query, in a transaction shared with acks and other queues. The returned
+// start time is adjusted to exclude time spent waiting for other queues.
 func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer
 	c := &roundClaim{claimJob: job, acks: d.carried(job.waiters), keysBounded: d.keysBounded}
@@ -75,8 +77,8 @@ func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	return start, job.conclude(ctx, dl, err)
 }
 
-// claimAlone runs a claim that may take long. It waits until the broker can spare a
-// connection; start is the time after that.
+// claimAlone leases messages in a separate transaction, for a query that may be slow. It waits until the broker can
+// spare a connection; start is when that wait ended.
 func (d *dispatcher) claimAlone(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer
 	dl.claims <- struct{}{}

@@ -125,7 +125,8 @@ select leat_core.receipt_outcome($1, u.delivery, u.message)
 from unnest($2::bigint[], $3::bigint[]) with ordinality u (delivery, message, n)
 order by u.n`
 
-// settle runs a statement that returns statuses and a position. See settled for the parameter same.
+// settle runs a settlement statement that returns per-receipt statuses and a log position. same lists the outcomes that
+// count as an idempotent repeat.
 func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sql string, args ...any) (SettleResult, error) {
 	var (
 		statuses []status

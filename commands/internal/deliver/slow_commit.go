@@ -26,8 +26,8 @@ type commitWatch struct {
 	deliverer *Deliverer
 	queue     eventstore.ChannelID
 	began     time.Time
-	timer     *time.Timer   // triggers announce; nil if it was stopped before firing
-	finished  chan struct{} // an unbuffered signal that ends announce
+	timer     *time.Timer   // fires to record the commit as slow; nil if it was stopped before firing
+	finished  chan struct{} // unbuffered; stops the goroutine that keeps the commit recorded as slow
 }
 
 func (dl *Deliverer) watchCommit(queue eventstore.ChannelID) *commitWatch {
@@ -132,7 +132,7 @@ type leased struct {
 	Left     float64 // remaining lease time in seconds
 }
 
-// restart runs one transaction for waiters that have a delivery each.
+// restart resets the leases of these polls' deliveries in one transaction. Each poll must have a delivery.
 func (c *commitWatch) restart(waiters []*waiter, allowance time.Duration) error {
 	var (
 		env        = c.deliverer.env
@@ -182,8 +182,9 @@ func uncertain(err error) bool {
 const probeCommitSQL = `-- commands.probeCommit
 select leat_core.durable_position(-1, true)`
 
-// probeCommit runs after a delivery with an unknown outcome, and fails until commits succeed again. A commit that gives
-// up waiting for a standby still takes effect, so each further claim would waste an attempt of more messages.
+// probeCommit blocks deliveries after one with an unknown outcome, by failing until commits succeed again. A commit
+// that times out waiting for a standby still takes effect, so further deliveries would use up attempts without reaching
+// a consumer.
 func (d *dispatcher) probeCommit() error {
 	if !d.doubtful {
 		return nil

@@ -15,7 +15,8 @@ const (
 	LookSQL  = lookSQL
 )
 
-// Polls counts all polls, the polls with no claim in progress, and the subset of those that found no message.
+// Polls counts all pending polls, those with no delivery query in progress, and the subset of the latter that found no
+// message.
 func (dl *Probe) Polls() (all, atRest, waiting int) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -32,10 +33,11 @@ func (dl *Probe) Polls() (all, atRest, waiting int) {
 	return all, atRest, waiting
 }
 
-// HoldRounds keeps acks and short claims waiting until release.
+// HoldRounds blocks the transactions shared by acks and fast delivery queries until release is called.
 func (dl *Probe) HoldRounds() (waiting func() int, release func()) { return dl.rounds.Hold() }
 
-// KeepSlowClaims lets claims stay in their round even on a very busy machine. Call it before the first poll.
+// KeepSlowClaims raises the timeout of delivery queries, so that they stay in their shared transaction even on a very
+// busy machine. Call it before the first poll.
 func (dl *Probe) KeepSlowClaims() { dl.roundTimeout = time.Hour }
 
 // HoldIdleAcks makes the acks of idle consumers wait for an hour, or until their next deliveries.
@@ -51,7 +53,8 @@ func (dl *Probe) HoldIdleAcks(c *Consumer) (state func() (inNext, lingers bool))
 	}
 }
 
-// HoldClaims holds the rounds, and takes all connections for long claims, until release.
+// HoldClaims blocks all delivery queries until release is called: it pauses the shared transactions, and takes all
+// connection slots for slow queries.
 func (dl *Probe) HoldClaims() (release func()) {
 	_, releaseRounds := dl.HoldRounds()
 	for range cap(dl.claims) {

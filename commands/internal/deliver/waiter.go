@@ -15,7 +15,7 @@ import (
 // exclusive use of want, deliveries, excess and ends.
 type waiter struct {
 	req        PollRequest
-	ack        *ackJob // acks to commit with the first claim; such a waiter completes after one attempt
+	ack        *ackJob // acks to commit with the first delivery attempt, after which this waiter completes
 	priority   int     // higher priorities are served first
 	deadline   time.Time
 	want       int // messages that the current claim asks for, at most req.Max
@@ -23,8 +23,8 @@ type waiter struct {
 	excess     []eventstore.Receipt // claimed messages to release, because their payloads were not loaded
 	ends       time.Time            // end of the lease, by this broker's clock
 	err        error                // error of the last attempt
-	claiming   bool                 // a claim for this waiter is in progress
-	unwanted   bool                 // the consumer's prefetch window closed during that claim
+	claiming   bool                 // a query is leasing messages for this waiter right now
+	unwanted   bool                 // the consumer's prefetch window closed while messages were being leased for it
 	tried      bool                 // at least one attempt was made
 	left       bool                 // the waiter has been removed from the dispatcher
 	completed  bool                 // the waiter has its result
@@ -169,8 +169,8 @@ func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	return nil
 }
 
-// resize changes how many messages a waiter wants, and their lease, unless a claim for it runs.
-// It removes a waiter that wants none; during a claim, it leaves that to conclude.
+// resize changes how many messages a waiting consumer wants, and their lease, unless a delivery query for it is
+// running. A waiter that wants none is removed, at once or when that query ends.
 func (d *dispatcher) resize(w *waiter, most int, lease time.Duration) (out bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()

@@ -18,7 +18,7 @@ import (
 // longestDelay is the maximum retry backoff, during which the point delivers nothing.
 const longestDelay = 24 * time.Hour
 
-// Patch is commands.PointPatch.
+// Patch lists changes to a replication point's settings. It is exported as commands.PointPatch.
 type Patch struct {
 	Match       *spec.Match
 	MaxAttempts *int

@@ -37,7 +37,7 @@ func (p *publishJob) Size() (items, weight int) { return p.items, p.weight + rou
 // lockWaitMode says how a batch waits for other transactions.
 type lockWaitMode struct {
 	wait    bool          // wait for every lock, as long as it takes
-	timeout time.Duration // without wait: how long to wait for other publishes to a stream
+	timeout time.Duration // if wait is false: how long to wait for other publishes to the same stream
 }
 
 func (pub *Publisher) newCoalescer(parallel, maxItems int, timeout time.Duration) *batch.Coalescer[*publishJob] {
@@ -83,7 +83,7 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 type write struct {
 	jobs        []*publishJob
 	columns     *publishColumns
-	reservation *deliver.Reservation // nil: no consumer waits
+	reservation *deliver.Reservation // the waiting consumer to deliver to directly; nil if there is none
 	result      written
 }
 
@@ -111,7 +111,7 @@ func (x *write) statement(way lockWaitMode) stmt.Statement {
 	})
 }
 
-// written is the SQL type leat.written.
+// written is the result of leat_core.write_messages (SQL type leat.written).
 type written struct {
 	ids                  pgtype.FlatArray[int64]
 	statuses             []string

@@ -16,7 +16,7 @@ import (
 type publishColumns struct {
 	routes
 	channel          eventstore.ChannelID
-	singleTarget     eventstore.ChannelID // the only target of an exchange, in place of the copies; 0: there is none
+	singleTarget     eventstore.ChannelID // the channel to which an exchange routes every message, replacing the copy list; or 0
 	amqp, separately bool
 	requests         []int32
 	keys             []string
@@ -29,7 +29,7 @@ type publishColumns struct {
 	dedupIDs, actors pgtype.FlatArray[pgtype.Text]
 	expected         pgtype.FlatArray[pgtype.Int8]
 	unchanged        pgtype.FlatArray[pgtype.Text]
-	extras           pgtype.FlatArray[pgtype.Text] // the causes, as data of the events
+	extras           pgtype.FlatArray[pgtype.Text] // each message's CausedBy IDs, as JSON data for its event
 	causes           [][]eventstore.MessageID
 	latestCause      eventstore.MessageID
 }

@@ -11,7 +11,8 @@ import (
 // directBytes limits the payload bytes of a direct delivery, because they are copied in memory.
 const directBytes = 256 << 10
 
-// reserve looks for a consumer that waits for these messages. See deliver.Reserve for blocking.
+// reserve looks for a waiting consumer to deliver these messages to directly. If blocking is true, it may wait briefly
+// for one (see Deliverer.Reserve).
 func (x *write) reserve(consumers *deliver.Deliverer, blocking bool) {
 	ch, weight := x.jobs[0].channel, 0
 	for _, job := range x.jobs {

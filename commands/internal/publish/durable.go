@@ -23,7 +23,7 @@ type DurableAppend struct {
 	Stream     string
 	Actor      string
 	Messages   []Message // none: the request only closes the stream
-	MaxPayload int       // as in PublishRequest
+	MaxPayload int       // maximum payload size in bytes; 0 means 1 MiB
 	Close      bool      // the stream takes no more messages after these
 
 	// Producer identifies an idempotent producer, which numbers its requests from 0 in each epoch, so that retries are
@@ -219,15 +219,15 @@ type DurableSpec struct {
 	Stream      eventstore.DurableStream
 	DeleteAfter *time.Duration
 	Messages    []Message // the initial messages; in a fork, they follow those copied from the source
-	MaxPayload  int       // as in PublishRequest
+	MaxPayload  int       // maximum payload size in bytes; 0 means 1 MiB
 	Closed      bool      // the stream takes no more messages
 
-	// A fork has the messages of the stream Source between these offsets.
+	// To fork a stream, set Source: the new stream starts with its messages between the offsets First and End.
 	Source     eventstore.ChannelID
 	First, End eventstore.Offset
 }
 
-// beginForkSQL lets a fork begin where its source begins.
+// Statements for forking a stream. beginForkSQL makes the fork start at the same offset as its source.
 const (
 	lockErasureSQL = `-- commands.lockErasure
 select pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)`
@@ -255,7 +255,8 @@ from leat_core.write_copies(array(
     order by m.stream_offset), 'republish', false) a
 where a.status = 'stored'`
 
-	// A fork reads the message that it truncates before taking the lock, so the message may have been erased since.
+	// Checks whether the message at which a stream is forked has been erased. That can happen because the fork reads
+	// and truncates it before taking the erasure lock.
 	cutErasedSQL = `-- commands.cutErased
 select exists (select from leat_core.stream_contents($1, $2, 1) m where m.payload is null)`
 

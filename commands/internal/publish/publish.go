@@ -41,7 +41,7 @@ type PublishRequest struct {
 
 // Published is the outcome of one message.
 type Published struct {
-	MessageID       eventstore.MessageID // of a duplicate: the id of the first message
+	MessageID       eventstore.MessageID // for a duplicate, the ID of the original message
 	OriginMessageID eventstore.MessageID
 	// Offset is the message's place in a stream. A duplicate has the offset of the first
 	// message. It is nil in other channels, and if the first message has left the log.
@@ -51,7 +51,7 @@ type Published struct {
 	RoutedTo       []string          // channels that got a copy through links
 	DeadLetteredIn []string          // channels in RoutedTo where the copy went to the dead letters at once
 	Err            *eventstore.Error // why the message was not stored; only in a partial request
-	Version        int64             // of the message in a versioned stream; otherwise 0
+	Version        int64             // the message's version in a versioned stream; otherwise 0
 }
 
 // PublishResult has the outcomes in the order of the request.

@@ -21,9 +21,9 @@ type Publisher struct {
 	producers producerRates
 	standard  *batch.Coalescer[*publishJob]   // publishes to standard queues
 	fifo      *batch.Coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
-	streams   []*batch.Coalescer[*publishJob] // publishes to streams and to queues with a limit; a channel always uses the same one
+	streams   []*batch.Coalescer[*publishJob] // batchers for streams and size-limited queues; a channel always uses the same one
 	held      *batch.Coalescer[*publishJob]   // publishes that were blocked by a lock
-	durable   chan struct{}                   // one slot for each AppendDurable, so that they leave connections for other commands
+	durable   chan struct{}                   // limits concurrent AppendDurable calls, so that other commands still get connections
 }
 
 // New returns a Publisher.

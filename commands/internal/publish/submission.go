@@ -27,7 +27,7 @@ type submission struct {
 	items       int   // number of pending messages
 	weight      int
 	deliverable bool // at least one message is not delayed
-	dueSoon     bool // at least one has a short TTL or delay
+	dueSoon     bool // at least one message has a short TTL or delay
 	gone        bool // the cached channel ID no longer exists
 	position    eventstore.Position
 	refused     check.Faults // why the request was refused

@@ -50,8 +50,8 @@ func conflictOf(i int, key string, version int64) eventstore.Error {
 const changedKeySQL = `-- commands.changedKey
 select c.key, coalesce(c.version, 0) from leat_core.changed_key($1, $2, $3) c`
 
-// checkOnly runs a request that has ExpectedVersions, but no messages. With hold, the versions stay as they are until
-// the transaction of db ends.
+// checkOnly runs a request that has ExpectedVersions but no messages. If hold is true, the versions stay locked until
+// db's transaction ends.
 func (p *submission) checkOnly(ctx context.Context, db stmt.Querier, hold bool) (PublishResult, error) {
 	var (
 		key     *string

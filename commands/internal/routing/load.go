@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/matching"
 )
 
-// A single statement, so that the version is consistent with the links. It visits only channels that have links: if one
-// exchange has most of them, each visit is planned as a scan of all links.
+// loadSQL is a single statement, so that the routing version is consistent with the links. It skips channels without
+// outgoing links, because if one exchange has most links, PostgreSQL scans all links for each channel visited.
 const loadSQL = `-- routing.load
 with recursive reached (id) as (
     select $1::integer

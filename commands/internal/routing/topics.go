@@ -7,7 +7,7 @@ type trie struct {
 	words     map[string]*trie
 	one, many *trie
 	links     []*link // links whose patterns end at this node
-	nested    bool    // a # behind another #, so a key can get here in several ways
+	nested    bool    // this # wildcard comes after another #, so a key can reach it in several ways
 }
 
 func (t *trie) add(pattern string, l *link) {

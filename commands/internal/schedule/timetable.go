@@ -114,7 +114,7 @@ func (t Timetable) hourly(wall time.Time) bool {
 // Last returns the latest run at or before now. first is a known run that is not after now.
 func (t Timetable) Last(first, now time.Time) time.Time {
 	last := first
-	for back := time.Second; now.Add(-back).After(first); back *= 4 { // there may be millions of runs since the first
+	for back := time.Second; now.Add(-back).After(first); back *= 4 { // search backwards from now: there may be millions of runs since first
 		if run := t.Next(now.Add(-back)); !run.IsZero() && !run.After(now) {
 			last = run
 			break

@@ -23,7 +23,7 @@ func withOutcome(err error, uncertain bool) error {
 	if !ok {
 		return err
 	}
-	marked := *e // all callers of a batch share its error
+	marked := *e // copy the error, because all callers of a batch share it
 	marked.Uncertain = uncertain
 	return &marked
 }

@@ -13,7 +13,7 @@ import (
 // Family is the set of messages related to one message as its origin, copies or corrections.
 type Family struct {
 	members  map[domain.MessageID]bool
-	channels map[string][]domain.MessageID // the members that events show in each channel
+	channels map[string][]domain.MessageID // the family's message IDs, by the channel in which events mention them
 }
 
 // Of returns the family of a message.

@@ -20,12 +20,12 @@ type Row struct {
 
 	State    State  // the messages' state after the event, as in leat.effects
 	Attempts int    // change of the messages' attempt count, or Restart
-	Counter  string // the column of leat.channel_minutes that counts them
+	Counter  string // the column of leat.channel_minutes that counts the event's messages
 
 	// Personal data: the parts of the event that hold message data, which an erasure must remove.
 	Columns []string // columns of leat.events
 	Texts   []string // members of data that may quote a message, and become "erased"
-	Members []string // other members of data, each with an edit of its own in package erasure
+	Members []string // fields of the event's data that each need a specific edit in package erasure
 }
 
 // Role is a bit set of the roles that an event kind can have.
@@ -33,18 +33,18 @@ type Role uint8
 
 // The roles of a kind.
 const (
-	Arrives Role = 1 << iota // brings messages into a channel
-	Settles                  // ends a delivery
-	Fails                    // counts as a failure of its messages
-	Ends                     // is final: its messages never return to their queue, not even as dead letters
-	Catalog                  // changes a table of the catalog
-	Context                  // holds no personal data, but an erasure needs it to interpret other events
+	Arrives Role = 1 << iota // the event brings messages into a channel
+	Settles                  // the event ends a delivery
+	Fails                    // the event counts as a failure of its messages
+	Ends                     // the event's messages never return to their queue, not even as dead letters
+	Catalog                  // the event changes a catalog table
+	Context                  // the event has no personal data, but an erasure needs it to interpret others
 )
 
 // State is the state of a message in its queue.
 type State string
 
-// The states. A kind without one leaves its messages as they are.
+// The states in which an event can leave its messages. An event kind without a State does not change theirs.
 const (
 	Ready    State = "ready"
 	Delayed  State = "delayed"
@@ -53,7 +53,7 @@ const (
 	Gone     State = "gone"
 )
 
-// Restart stands for attempts that begin at 0 again.
+// Restart is the value of Row.Attempts for events that reset the attempt count to 0.
 const Restart = -2
 
 // Has reports whether the kind has a role.
@@ -62,7 +62,7 @@ func (r Row) Has(role Role) bool { return r.Is&role != 0 }
 // Personal reports whether events of the kind can hold personal data.
 func (r Row) Personal() bool { return r.Columns != nil || r.Texts != nil || r.Members != nil }
 
-// Properties returns the kind's properties under the names that comments use.
+// Properties returns the event kind's properties, under the names used in the source annotations that TestLists checks.
 func (r Row) Properties() map[string]bool {
 	return map[string]bool{
 		"arrives": r.Has(Arrives), "settles": r.Has(Settles), "fails": r.Has(Fails), "ends": r.Has(Ends), "catalog": r.Has(Catalog),
@@ -101,7 +101,7 @@ var Table = []Row{
 	{Kind: "message.extended", State: InFlight},
 	{Kind: "message.acked", Is: Settles | Ends, State: Gone, Counter: "acked"},
 	{Kind: "message.retried", Is: Settles | Fails, State: Delayed, Counter: "retried", Texts: failure},
-	{Kind: "message.lease_expired", Is: Settles | Fails, State: Delayed, Counter: "lease_expired"}, // only the broker writes its detail
+	{Kind: "message.lease_expired", Is: Settles | Fails, State: Delayed, Counter: "lease_expired"}, // no text to erase: only the broker writes the failure detail
 	{Kind: "message.released", Is: Settles, State: Ready, Attempts: -1, Counter: "released"},
 	{Kind: "message.dead_lettered", Is: Settles | Fails, State: Dead, Counter: "dead_lettered", Texts: failure},
 	{Kind: "message.expired", State: Gone, Counter: "expired"}, // message.dead_lettered may follow
@@ -139,7 +139,7 @@ var Table = []Row{
 	{Kind: "republish.advanced"},
 	{Kind: "republish.finished"},
 	{Kind: "relay.declared", Is: Catalog},
-	{Kind: "relay.skipped"}, // its failure is about a row that has not become a message
+	{Kind: "relay.skipped"}, // nothing to erase: the failed source row never became a message
 	{Kind: "relay.deleted", Is: Catalog},
 	{Kind: "mirror.declared", Is: Catalog},
 	{Kind: "mirror.skipped", Is: Catalog, Texts: []string{"failure"}},

@@ -17,8 +17,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// ownLists are the lists that mean something to one file alone, each with its meaning. A list that a second file needs
-// becomes a property.
+// ownLists has the lists of event kinds that only one source file uses, each with its meaning. If a second file needs
+// such a list, make it a property in Table.
 var ownLists = map[string]string{
 	"catalog.snapshot channel.altered channel.declared channel.deleted":         "what an archive indexes as the settings of a channel",
 	"catalog.snapshot channel.declared":                                         "where an archive learns of a channel",
@@ -41,7 +41,7 @@ var ownLists = map[string]string{
 		"token.created token.revoked user.altered user.created user.deleted": "what brokers of earlier releases append without a version",
 }
 
-// Every list of kinds in the Go and SQL of the module agrees with the table.
+// Every list of event kinds that is hard-coded in the module's Go and SQL agrees with Table.
 func TestLists(t *testing.T) {
 	t.Parallel()
 	texts, users := sources(t), map[string][]string{}
@@ -85,7 +85,8 @@ func TestListsFindsFaults(t *testing.T) {
 	}
 }
 
-// assertComplete checks that the table has each constant, each counter, and each column of message content that a statement fills.
+// assertComplete checks that Table covers every event kind constant, every statistics counter, and every message
+// content column that a SQL statement writes.
 func assertComplete(t *testing.T, texts map[string]string) {
 	t.Helper()
 	var all []string
@@ -151,7 +152,7 @@ func sources(t *testing.T) map[string]string {
 		case entry.IsDir() && slices.Contains([]string{".git", "bin", "data", "node_modules", ".mypy_cache", "_try", "testdata", "kinds"}, entry.Name()):
 			return fs.SkipDir
 		case !strings.HasSuffix(file, ".go") && !strings.HasSuffix(file, ".sql"), strings.HasSuffix(file, "_test.go"),
-			file == "migrations/00001_log.sql": // TestKinds compares its enum and leat.effects with the table
+			file == "migrations/00001_log.sql": // skipped, because TestKinds already checks this file's enum and leat.effects
 			return nil
 		}
 		text, err := fs.ReadFile(module, file)
@@ -166,19 +167,19 @@ func sources(t *testing.T) map[string]string {
 type finding struct {
 	line   int
 	text   string
-	untied string // the kinds of a list that has no property
+	untied string // the event kinds of a hard-coded list that matches no property in Table
 }
 
 var (
 	comment = regexp.MustCompile(`(?:--|//).*`)
 	marker  = regexp.MustCompile(`^(.*)(?:--|//) kinds: (.*)`)
 	dotted  = regexp.MustCompile(`\b[a-z]+\.[a-z_]+\b`)
-	// joint matches what stands between two kinds of a list, of a set, or of a chain of comparisons.
+	// joint matches the source text between two event kinds in a list, a set, or a chain of comparisons.
 	joint = regexp.MustCompile(`^['")]*(?:::leat\.event_kind|: +\w+)?\s*` +
 		`(?:,|(?:\|\||or)\s+\w[\w.()]* ==?|(?:&&|and)\s+\w[\w.()]* (?:!=|<>))\s*(?:string\(|['"])?$`)
 )
 
-// check compares the lists in a source text with the table.
+// check compares the lists of event kinds in a source text with Table.
 func check(text string) (found []finding) {
 	lines := strings.Split(text, "\n")
 	code := strings.Split(comment.ReplaceAllString(text, ""), "\n")
@@ -207,7 +208,7 @@ func check(text string) (found []finding) {
 	return found
 }
 
-// compare checks kinds against the terms of a comment.
+// compare checks a list of event kinds against its annotation, such as "settles - message.dead_lettered".
 func compare(kinds []string, terms string) error {
 	want, sign := map[string]bool{}, "+"
 	for i, term := range strings.Fields(terms) {
@@ -236,10 +237,10 @@ func compare(kinds []string, terms string) error {
 
 type list struct {
 	line  int
-	kinds []string // sorted
+	kinds []string // the list's event kinds, sorted
 }
 
-// lists returns the runs of two or more kinds in code.
+// lists returns each sequence of two or more adjacent event kinds in source code.
 func lists(code string) (all []list) {
 	end := -1
 	for _, at := range dotted.FindAllStringIndex(code, -1) {

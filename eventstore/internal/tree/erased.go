@@ -15,7 +15,7 @@ import (
 // This file says which values an erasure leaves behind. It has to accept what package erasure plans, and what every
 // release has written.
 
-// erasedText replaces a text that must not be empty.
+// erasedText is the placeholder for an erased text field that must not be empty.
 const erasedText = "erased"
 
 // markerOf returns the message.erased event that the headers of an erased message name, or 0.
@@ -51,8 +51,8 @@ func looksErased(e *wire.Event, field int) bool {
 	}
 }
 
-// dataLooksErased reports whether data lacks what an erasure removes from events of its kind. Nothing can show that the
-// other members are those that were sealed: one commitment covers them all, and its salt is destroyed.
+// dataLooksErased reports whether an event's data lacks what an erasure removes from events of its kind. The remaining
+// JSON fields cannot be verified: one salted hash covered the whole object, and the erasure destroyed its salt.
 //
 // kinds: members
 func dataLooksErased(e *wire.Event, data map[string]any) bool {
@@ -73,7 +73,7 @@ func dataLooksErased(e *wire.Event, data map[string]any) bool {
 		return strings.HasPrefix(producer, "leat-erased:") || data["seq"] == ""
 	case "schedule.declared":
 		return data["payload"] == "" && data["routing_key"] == "" && reflect.DeepEqual(data["headers"], map[string]any{"leat-erased": true})
-	case "catalog.snapshot", "config.applied", "log.dropped": // an erasure removes whole entries from these
+	case "catalog.snapshot", "config.applied", "log.dropped": // an erasure removes whole entries from these events, leaving no marker to check
 		return true
 	default:
 		return blanked(e, data)

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	groupLevel = 4 // hashes below this level are computed from events
+	groupLevel = 4 // Merkle hashes below this level (16 leaves) are recomputed from the events
 	maxLevel   = 61
 )
 
@@ -70,10 +70,10 @@ func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 	return hash, err
 }
 
-// summarize stores the hashes of the segment's largest subtrees. With them, proofs of other segments' events
-// need not hash all of its groups.
+// summarize stores the hashes of the segment's largest subtrees, so that proofs for events in other segments need not
+// recompute them from its 16-leaf groups.
 func (s *Segment) summarize() error {
-	stored := maps.Clone(s.nodes) // cloned before the method node adds its cached hashes
+	stored := maps.Clone(s.nodes) // clone first, so that the hashes which s.node caches are not stored
 	for level, n := range subtrees(s.First, s.Size, maxLevel) {
 		hash, err := s.node(level, n, nil)
 		if err != nil {

@@ -7,15 +7,15 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Rewrite says that an erasure has changed a field of a sealed event. Both commitments are useless
-// without their salts, and that of the sealed value is destroyed.
+// Rewrite records that an erasure has changed a field of an event in the Merkle tree. It holds the commitments (salted
+// hashes) of the old and the new value. Neither reveals anything without its salt, and the old salt is destroyed.
 type Rewrite struct {
 	Position domain.Position `json:"position"`
 	Field    string          `json:"field"`
 	Sealed   domain.Digest   `json:"sealed,omitzero"` // the original commitment, which the leaf contains
 	Now      domain.Digest   `json:"now,omitzero"`
 
-	Event domain.Position `json:"-"` // the log.resealed event that has it, if known
+	Event domain.Position `json:"-"` // the log.resealed event that records this rewrite, if known
 }
 
 // Resealed is the data of a log.resealed event about an erasure.
@@ -43,7 +43,8 @@ func (s *Segment) index(r Rewrite) {
 	}
 }
 
-// unwind replaces the commitments of rewritten fields with the originally sealed ones.
+// unwind replaces the commitments (salted hashes) of fields that an erasure has rewritten with the original ones, which
+// the Merkle leaf contains.
 func (s *Segment) unwind(position domain.Position, c *Commitments) {
 	if s.rewrites == nil {
 		return
@@ -94,7 +95,7 @@ func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 // the same spare salt of its leaf, so the log's record of the rewrite is valid for all of them. A spare salt is used
 // only once.
 func (s *Segment) nextSalt(offset int64, field int, e *wire.Event) Salt {
-	if e.Kind == published && field >= RoutingKey && field <= Data { // the other fields are absent after an erasure
+	if e.Kind == published && field >= RoutingKey && field <= Data { // only these fields can still have a value after an erasure, and so need a salt
 		spare := saltNode(offset, FieldCount+field-RoutingKey)
 		if salt, unused := s.salts.seed(spare); unused {
 			s.salts.destroy(spare)

@@ -32,11 +32,11 @@ type salts struct {
 		parent   uint32
 		children [2 * len(Salt{})]byte
 	}
-	deepest int // level of the lowest seed
+	deepest int // tree depth of the deepest stored seed
 }
 
 func randomSalt() (s Salt) {
-	_, _ = rand.Read(s[:]) // it never fails
+	_, _ = rand.Read(s[:]) // rand.Read never fails
 	return s
 }
 
@@ -93,7 +93,7 @@ func (s *salts) keep(offsets []int64) {
 		if len(offsets) == 0 {
 			return
 		}
-		below := leafBits - depthOf(node) // levels down to the events
+		below := leafBits - depthOf(node) // tree levels from this node down to the level with one node per event
 		if seed, known := s.seed(node); known && len(offsets) == 1<<max(below, 0) {
 			kept.set(node, seed)
 			return

@@ -35,11 +35,11 @@ type Stored struct {
 type Segment struct {
 	Stored
 
-	runs     []run // the events that are still in the log
+	runs     []run // position ranges of the segment's events that are still in the log
 	salts    salts
 	nodes    map[int64]tlog.Hash // subtree hashes by tlog.StoredHashIndex; loaded lazily
 	rewrites map[rewriteKey]Claim
-	recorded map[place]domain.Position // the last record of each rewritten field
+	recorded map[place]domain.Position // the latest log.resealed event for each field that an erasure rewrote
 	buffer   []byte
 
 	// State accumulated by calls of Hash.
@@ -120,7 +120,7 @@ func (s *Segment) Append(e *wire.Event) tlog.Hash {
 	return hash
 }
 
-// storeGroup replaces the leaves that Append has added to the last group by the hashes of their subtrees.
+// storeGroup replaces the most recently appended leaves, a group of up to 16, with the hashes of their subtrees.
 func (s *Segment) storeGroup() {
 	rest := s.leaves
 	for level, n := range subtrees(s.Size-int64(len(rest)), s.Size, groupLevel) {

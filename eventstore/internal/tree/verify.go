@@ -15,13 +15,14 @@ type Claim struct {
 	Rewrite
 	Index   int             // index of the field in the leaf
 	Marker  domain.Position // the erasure that the headers of a published message name; 0 for other events
-	After   domain.Position // the record of the field's previous rewrite, if known
+	After   domain.Position // the log.resealed event of the field's previous rewrite, if known
 	Partial bool            // only part of the old value was removed, so the erasure alone does not determine the new one
 
 	possible bool
 }
 
-// Claims returns the rewrites that have led to the current commitments of an event.
+// Claims returns the field changes, attributed to erasures but not yet verified, that have led to an event's current
+// commitments (salted hashes).
 func (s *Segment) Claims(e *wire.Event, c *Commitments) (claims []Claim) {
 	for field := 0; field < FieldCount && s.rewrites != nil; field++ {
 		if claim, found := s.rewrites[rewriteKey{e.Position, FieldNames[field], c[field]}]; found {
@@ -40,13 +41,13 @@ func (c *Claim) Check() error {
 	return fmt.Errorf("the %s of event %d was replaced by a value that no erasure produces", c.Field, c.Position)
 }
 
-// Unaccounted returns the error for a claim without an erasure.
+// Unaccounted returns the error for a rewritten field that no message.erased event explains.
 func (c *Claim) Unaccounted() error {
 	return fmt.Errorf("the %s of event %d was rewritten, but no message.erased event accounts for it", c.Field, c.Position)
 }
 
-// Verify compares the segment with the events that Hash has seen, which must be all of its events and no others. It
-// returns their checked claims, and forgets the events.
+// Verify compares the segment with the events passed to Hash, which must be all of its events and no others. It returns
+// their checked claims (field changes attributed to erasures), and forgets the events.
 func (s *Segment) Verify() ([]Claim, error) {
 	defer s.Forget()
 	claims, gone := s.claims, s.Events()-int64(len(s.leaves))
@@ -84,7 +85,7 @@ func CheckTimes(e *wire.Event) error {
 
 // Erasures collects the changes recorded by message.erased events. The zero value is empty.
 type Erasures struct {
-	messages map[[2]domain.Position]bool // a message and its erasure
+	messages map[[2]domain.Position]bool // set of pairs: a message's position, and that of its message.erased event
 	edits    map[place][]domain.Position
 }
 

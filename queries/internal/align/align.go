@@ -23,14 +23,14 @@ const (
 	nothing       eventstore.Offset = -1
 )
 
-// Result is queries.PointAlignment.
+// Result is the outcome of Compare. queries.PointAlignment documents its fields.
 type Result struct {
 	Response   domain.Alignment
 	ResetTo    *eventstore.Offset
 	Generation eventstore.Position
 }
 
-// Compare serves one request. It changes nothing.
+// Compare checks a replication point against the offsets that its read model has stored. It changes nothing.
 func Compare(ctx context.Context, pool *pgxpool.Pool, stream, point string, request domain.AlignRequest) (Result, error) {
 	if err := checkAlignRequest(request); err != nil {
 		return Result{}, err
@@ -48,7 +48,7 @@ func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
 		return domain.Alignment{Discard: true}, nil
 	}
 	for i, row := range a.applied {
-		if a.IDs[i] > row.MessageID { // ids rise with the offsets
+		if a.IDs[i] > row.MessageID { // IDs rise with offsets, so a higher ID means that the stream has different messages now
 			return mismatch("The stream has other messages than those that were applied: rebuild the read model."), nil
 		}
 	}
@@ -73,15 +73,16 @@ type aligner struct {
 	pool          *pgxpool.Pool
 	stream, point string
 	request       domain.AlignRequest
-	applied       []domain.StoredOffset // the rows that name a message
-	start         eventstore.Offset     // where a partition without rows begins
+	applied       []domain.StoredOffset // the stored offsets that record a message applied to the read model
+	start         eventstore.Offset     // start offset of a partition that has no stored offset
 	resetTo       *eventstore.Offset
 }
 
-// gap is a range of offsets in which a partition must have no message, because the read model has applied none.
+// gap is an offset range in which the read model has applied nothing of a partition. Any message of the partition in
+// that range is missing from the read model.
 type gap struct{ low, high eventstore.Offset }
 
-// checkRow returns the row that records the last check of a partition.
+// checkRow returns the negative partition number under which the offsets table records a partition's last check.
 func checkRow(partition int) int { return -1 - partition }
 
 // row returns a stored row, or the values of a new one.
@@ -114,11 +115,12 @@ func (a *aligner) lock(rows ...int) []int {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(rows, a.request.Locked))))
 }
 
-// gaps returns what the point or the caller has passed beyond the stored offsets, and the partitions whose check has to be recorded.
+// gaps returns, for each partition, the range from the read model's stored offset to where the point or the caller is
+// now. due lists the partitions whose check has to be recorded.
 func (a *aligner) gaps() (gaps []gap, due []int) {
 	for partition, cursor := range a.Cursors {
 		g, last := gap{a.complete(partition), cursor}, a.row(checkRow(partition))
-		replayed := false // then an earlier check may have excused messages that are applied now
+		replayed := false // the caller is rereading offsets that were already checked, so that check is outdated
 		for _, next := range a.request.Next {
 			if next.Partition == partition {
 				g.high = max(g.high, min(next.Offset, a.End))
@@ -162,17 +164,17 @@ func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error
 	return result, nil
 }
 
-// searched returns the record of a search that has found nothing.
+// searched returns the row that records how far a partition was searched without finding a missing message.
 func (a *aligner) searched(partition int, g gap, found finding) domain.StoredOffset {
 	row := a.row(checkRow(partition))
 	row.Offset = min(g.high, max(g.low, found.reached)) - 1
 	return row
 }
 
-// rewind brings a missing message back.
+// rewind requests a reset of the point, to redeliver a message that the read model lacks.
 func (a *aligner) rewind(found finding) domain.Alignment {
 	switch lock := a.lock(found.Partition); {
-	case lock != nil: // another projector may have applied it just now
+	case lock != nil: // lock first: another projector may have just applied the missing message
 		return domain.Alignment{Lock: lock}
 	case !a.known(found.Partition):
 		return mismatch("Point %s has passed offset %d, but the read model has no stored offset for it. "+
@@ -223,7 +225,7 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 		}
 		result.Store = append(result.Store, row)
 	}
-	if complete > max(slices.Min(a.Cursors), a.First) { // or the new point would deliver the whole stream again
+	if complete > max(slices.Min(a.Cursors), a.First) { // skip ahead, or the recreated point would redeliver the whole stream
 		a.resetTo = &complete
 	}
 	return result, nil
@@ -237,8 +239,9 @@ func (a *aligner) newest() domain.StoredOffset {
 	return slices.MaxFunc(a.applied, func(x, y domain.StoredOffset) int { return cmp.Compare(x.Offset, y.Offset) })
 }
 
-// storedPartitions returns the number of partitions for which the offsets were stored. Before the first check, the rows do not
-// say so. Then it is that of the point, unless they fit only a deleted point of the same name, or this one has not passed them.
+// storedPartitions returns the partition count with which the read model's offsets were stored. The first check records
+// it. Until then, it is assumed to be the point's current count, unless the offsets fit a deleted point of the same
+// name, and the current point either does not fit them or has not passed them.
 func (a *aligner) storedPartitions(ctx context.Context) (int, error) {
 	if recorded := a.row(checkRow(0)).MessageID; recorded != 0 {
 		return int(recorded), nil

@@ -28,7 +28,7 @@ type pointState struct {
 	Generation eventstore.Position
 	First, End eventstore.Offset
 	Cursors    []eventstore.Offset
-	IDs        []eventstore.MessageID // beyond the end, that of the last message; 0 if it has left the log
+	IDs        []eventstore.MessageID // ID at each applied offset, clamped to the stream's end; 0 if no longer in the log
 	Keys       []string
 }
 
@@ -68,10 +68,10 @@ where d.point = $2`
 
 // pointHistory is what the log still has about the points of one name.
 type pointHistory struct {
-	Created    eventstore.Offset // where the point began
-	Placed     eventstore.Offset // the same, or where its last reset put it
-	Partitions int               // of the last deleted point that had another number; 0 if there is none
-	Fitting    []int             // the numbers of partitions with which each applied message belongs to its row, if its key is still known
+	Created    eventstore.Offset // the offset at which the point was created
+	Placed     eventstore.Offset // the offset set by the point's creation or latest reset
+	Partitions int               // partition count of the last deleted point whose count differed; 0 if none
+	Fitting    []int             // partition counts under which all known applied keys hash to their stored partitions
 }
 
 func (a *aligner) history(ctx context.Context) (pointHistory, error) {
@@ -90,14 +90,15 @@ where p.channel_id = $1 and p.name = $2`
 
 // finding is the result of a search for a missing message.
 type finding struct {
-	Missing   eventstore.Offset // nothing if there is none
+	Missing   eventstore.Offset // first offset that the read model lacks; -1 if there is none
 	Partition int
 
-	reached eventstore.Offset // the end of the page
-	more    bool              // the gaps continue after it
+	reached eventstore.Offset // the offset at which this search stopped
+	more    bool              // more offsets remain to be searched
 }
 
-// search examines the first page of the gaps, which are indexed by partition.
+// search looks for a message that the read model lacks, in the first alignPage offsets of gaps, which has one range per
+// partition.
 func (a *aligner) search(ctx context.Context, gaps []gap) (finding, error) {
 	var lows, highs []int64
 	all := gap{low: a.End}

@@ -91,7 +91,7 @@ func TestContent(t *testing.T) {
 	require.Equal(t, body, all)
 }
 
-// A table can be too deep, an array too long, and a frame too large.
+// The codec rejects a table nested too deeply, an array that is too long, and a frame that is too large.
 func TestBounds(t *testing.T) {
 	t.Parallel()
 	deep := codec.Table{}

@@ -162,7 +162,7 @@ func (c *coder) readValue(depth int) any { //nolint:cyclop // one case for each 
 	case 'i':
 		c.long(&l)
 		return l
-	case 'l', 'L': // some clients write L
+	case 'l', 'L': // some clients tag 64-bit integers with L instead of l
 		c.longlong(&ll)
 		return int64(ll)
 	case 'f':

@@ -20,14 +20,15 @@ func propertiesKey(b rabbitmq.Binding) string {
 	if len(b.Arguments) == 0 {
 		return cmp.Or(escapeKey(b.RoutingKey), "~")
 	}
-	text, _ := json.Marshal(with(b.Arguments, object{})) // canonical form, whether stored or not
+	text, _ := json.Marshal(with(b.Arguments, object{})) // canonical JSON, so that the hash is the same before and after the binding is stored
 	hash := sha256.Sum256(text)
 	return escapeKey(b.RoutingKey) + "~" + base64.RawURLEncoding.EncodeToString(hash[:9])
 }
 
 func escapeKey(key string) string { return strings.ReplaceAll(url.QueryEscape(key), "~", "%7E") }
 
-// hasKey reports whether a text is the properties key of a binding. Many tools do not escape it once more for the path.
+// hasKey reports whether text is the binding's properties_key, its id in URLs. It accepts the key escaped or not,
+// because many tools do not escape it again for the path.
 func hasKey(b rabbitmq.Binding, text string) bool {
 	key, hash, hashed := strings.Cut(text, "~")
 	if plain, err := url.QueryUnescape(key); err == nil {

@@ -169,7 +169,7 @@ func (c *call) whoami() (any, error) {
 func (c *call) health() (any, error) {
 	reason, passed := "", object{"status": "ok"}
 	switch _, port := SplitAddress(c.Listener()); c.path("check") {
-	case "node-is-quorum-critical", "node-is-mirror-sync-critical": // no queue depends on one broker
+	case "node-is-quorum-critical", "node-is-mirror-sync-critical": // these checks always pass, because no queue depends on a single broker
 	case "port-listener":
 		if passed["port"] = port; port == 0 || strconv.Itoa(port) != c.name {
 			reason = "no AMQP listener on this port"

@@ -23,7 +23,7 @@ const (
 	readWithin = time.Minute
 )
 
-// read returns the body, which is charged to the budget until the request ends.
+// read returns the request body, which counts against the broker's memory budget until the request ends.
 func (c *call) read() ([]byte, error) {
 	size := c.r.ContentLength
 	if size < 0 || size > maxBody {
@@ -96,7 +96,8 @@ func (c *call) deleteVHost() (any, error) {
 		}
 	}
 	closing.Wait()
-	// Connections stay open until the deletion is accepted, so they may have declared something in the meantime.
+	// Delete the virtual host a second time: its connections were still open during the first deletion, and may have
+	// declared something since.
 	err := c.Commands.DeleteVHost(c.r.Context(), c.how(), c.vhost)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.NotFound}) {
 		err = nil
@@ -169,6 +170,6 @@ func (c *call) importDefinitions() (any, error) {
 	if err != nil || notes == nil {
 		return nil, err
 	}
-	c.Logger.WarnContext(c.r.Context(), "definitions were imported with differences", "notes", notes) // most tools ignore the response
+	c.Logger.WarnContext(c.r.Context(), "definitions were imported with differences", "notes", notes) // log the notes too, because most tools ignore the response
 	return object{"notes": notes}, nil
 }

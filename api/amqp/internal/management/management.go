@@ -198,7 +198,7 @@ func (c *call) path(name string) string {
 
 func (c *call) authorize(need access.Right) (err error) {
 	_, password, _ := c.r.BasicAuth()
-	if _, _, token := commands.ParseSecret(password); token { // RabbitMQ's tools only send passwords
+	if _, _, token := commands.ParseSecret(password); token { // accept a token as the password, because RabbitMQ's tools only use basic auth
 		c.r.Header.Set("Authorization", "Bearer "+password)
 	}
 	if c.identity, err = c.Access.Identify(c.r, ""); err == nil {
@@ -209,7 +209,7 @@ func (c *call) authorize(need access.Right) (err error) {
 
 func (c *call) actor() string { return cmp.Or(c.identity.User, "management") }
 
-// failure returns a problem that also has RabbitMQ's fields.
+// failure converts an error to a problem details object that also has RabbitMQ's error fields.
 func (c *call) failure(err error) object {
 	problem, _ := api.ProblemOf(err)
 	if c.status = problem.Status; c.status == http.StatusInternalServerError && c.r.Context().Err() == nil {

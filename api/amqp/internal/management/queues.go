@@ -137,7 +137,7 @@ func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only
 	return []queries.ChannelStatus{status}, found.Name, err
 }
 
-// readRates averages over the previous and the current minute.
+// readRates returns message rates, averaged over the previous and the current minute.
 func (c *call) readRates(channel string) (map[string]counts, error) {
 	now := time.Now()
 	list, span, err := c.Queries.Statistics(c.r.Context(), queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})

@@ -54,7 +54,7 @@ func (a *arguments) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal(text, (*map[string]json.RawMessage)(a))
 }
 
-// address returns the queue or the exchange of the path.
+// address returns the queue or exchange that the request's URL path names.
 func (c *call) address() rabbitmq.Address {
 	if queue := c.path("queue"); queue != "" {
 		return rabbitmq.Address{VHost: c.vhost, Name: queue}

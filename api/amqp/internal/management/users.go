@@ -56,7 +56,7 @@ func (c *call) putUser() (any, error) {
 	if (role == commands.RoleAdmin) != (user.Role == commands.RoleAdmin) {
 		patch.Role = &role
 	}
-	if user.Password+r.Password != "" && !commands.CheckPassword(user.Password, r.Password) { // a new hash would end the user's connections
+	if user.Password+r.Password != "" && !commands.CheckPassword(user.Password, r.Password) { // keep an unchanged password's hash: a new one would close the user's connections
 		patch.Password = &r.Password
 	}
 	if patch == (commands.UserPatch{}) {

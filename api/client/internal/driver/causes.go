@@ -10,7 +10,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-// cause publishes from a handler in several ways, each under its own key.
+// cause tests cause tracking: it publishes from a handler in several ways, each with its own routing key.
 func (j *job) cause(ctx context.Context, id domain.MessageID) error {
 	out := j.Channel + ".out"
 	effect := func(way string) api.Message {

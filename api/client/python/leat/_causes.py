@@ -30,7 +30,7 @@ current: ContextVar[Handling | None] = ContextVar("leat.handling", default=None)
 def handling(client: Transport, id: int | None) -> Iterator[None]:
     """Makes a message the automatic cause of what is published meanwhile in this context."""
     call = Handling(client, id)
-    current.set(call)  # each call has a task, and so a context, of its own
+    current.set(call)  # affects only this handler call, which has its own task and context
     try:
         yield
     finally:

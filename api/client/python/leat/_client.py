@@ -256,7 +256,7 @@ class AsyncClient(EventStore):
             try:
                 await persist(lambda: self.declare(queue))
             except Error as error:
-                if error.code != "forbidden":  # the user may still use an existing queue
+                if error.code != "forbidden":  # a user who may not declare the queue may still use an existing one
                     raise
             self._reply_queues.add(queue)
 

@@ -112,7 +112,7 @@ class Consumer(Reader):
         But if it has announced the end, those in handlers keep their leases, which the next connection extends.
         """
         if self.expiry:
-            return  # there was no connection since the last loss
+            return  # already handled: there was no new connection since the last disconnect
         announced = self.working and error.problem is not None
         self.spared = [receipt for receipt, item in self.held.items() if announced and item in self.running]
         self._take_back(list(self.held.keys() - set(self.spared)))
@@ -222,7 +222,7 @@ class Consumer(Reader):
         if isinstance(error, Stop):
             self.stop()
         if error is None or isinstance(error, Stop):
-            self.settlements[receipt] = ACK  # even if the lease was lost: only the broker knows whether it is too late
+            self.settlements[receipt] = ACK  # ack even after a lost lease: the broker decides if it is too late
             return
         if self.held.get(receipt) is not item:
             return  # another consumer may have the message
@@ -232,7 +232,7 @@ class Consumer(Reader):
             if not isinstance(error, Nack):
                 log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=error)
             self.settlements[receipt] = self._accepted(settlement(error))
-        if self.fifo:  # later messages of the routing key must not overtake it
+        if self.fifo:  # later messages of the routing key must not overtake this one's redelivery
             if delivery_of(item) == self.delivery:
                 self.failed_keys.add(item.message.key)
             self._release(self.drop(lambda other: other.lane == item.lane))
@@ -272,7 +272,7 @@ class Consumer(Reader):
             if error.retryable or error.uncertain:
                 await asyncio.sleep(0.25)
                 return
-            if how.get("action", "retry") != "retry" or "delay" in how:  # an invalid Nack still counts as a failure
+            if how.get("action", "retry") != "retry" or "delay" in how:  # resend an invalid Nack as a plain one
                 invalid = failure(f"{how.get('reason', 'snoozed')} ({error})", "Nack")
                 self.settlements.update(dict.fromkeys(receipts, invalid))
                 return
@@ -304,7 +304,7 @@ class Consumer(Reader):
 
     def _extended(self, frame: Any) -> None:
         items, until = self.extensions.pop(frame["id"])
-        if frame["type"] == "settled":  # after an error, the next extension tries again
+        if frame["type"] == "settled":  # ignore an error frame: the next lease extension tries again
             self._revoke([lost["receipt"] for lost in frame["failed"] if not self._is_settled(lost)])
             for item in items:
                 item.until = until

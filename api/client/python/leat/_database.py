@@ -28,7 +28,7 @@ class Outage(Exception):
 
 def state_of(error: BaseException | None) -> str:
     """Returns the SQLSTATE of an error of psycopg 2 or 3, which may be the cause of this one."""
-    for _ in range(10):  # causes can form a cycle
+    for _ in range(10):  # limit the depth, because exception causes can form a cycle
         if state := getattr(error, "sqlstate", None) or getattr(error, "pgcode", None):
             return str(state)
         error = getattr(error, "__cause__", None)
@@ -77,7 +77,7 @@ class Database:
         except Exception as error:
             kinds = {kind.__name__ for kind in type(error).__mro__}
             if self.cursor is None and not kinds & {"OperationalError", "OSError"}:
-                raise  # connect has never worked, and this is a mistake in the program
+                raise  # a programming error, not an outage: connect has never succeeded
             raise Outage(error) from error
 
     async def run(self, step: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
@@ -89,7 +89,7 @@ class Database:
     async def disconnect(self) -> None:
         connection, self.connection = self.connection, None
         if connection is not None:
-            with suppress(Exception):  # in the thread, so that a running step ends first
+            with suppress(Exception):  # close in the worker thread, so that a running database call ends first
                 await settled(await asyncio.shield(asyncio.wrap_future(self.thread.submit(connection.close))))
 
     def in_transaction(self) -> bool:

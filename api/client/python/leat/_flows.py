@@ -24,7 +24,7 @@ async def complete(client: Transport, flow: Flow, scope: str) -> Flow:
         page = await page_of(client, flow["messageId"], scope, cursor=cursor)
         flow["messages"] += page["messages"]
         flow["truncated"] |= page["truncated"]
-    flow["messages"].sort(key=lambda m: m["messageId"])  # pages are ordered by distance, not by id
+    flow["messages"].sort(key=lambda m: m["messageId"])  # pages come closest relatives first, not in id order
     return flow
 
 

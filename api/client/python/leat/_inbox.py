@@ -45,7 +45,7 @@ class Statements:
         if isinstance(message, str | UUID):
             return [str(message)]
         origin = (message.fields or {}).get("originMessageId") or message.id
-        return [str(id) for id in sorted({origin, message.id})]  # earlier clients record only the id of the copy
+        return [str(id) for id in sorted({origin, message.id})]  # both: older clients did not record the origin's id
 
 
 class Inbox(Statements):
@@ -127,4 +127,4 @@ async def async_transaction(connection: Any) -> AsyncIterator[Any]:
         yield cursor
         if connection.info.transaction_status == IN_ERROR:
             raise RuntimeError(SWALLOWED)
-    await connection.commit()  # within an implicit transaction, that block was only a savepoint
+    await connection.commit()  # if a transaction was already open, transaction() only made a savepoint

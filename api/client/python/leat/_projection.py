@@ -71,7 +71,8 @@ class Projection(Subscription):
             self.database.thread.shutdown(wait=False)
 
     async def _read(self) -> None:
-        # A runner without a database must not take the point from one that works.
+        # Reach the database before subscribing, so that a projector that cannot connect does not
+        # take the replication point from a working one.
         await self.persist([], partial(self.database.run, self.offsets.create))
         watching = asyncio.create_task(self.watch())
         try:
@@ -82,7 +83,7 @@ class Projection(Subscription):
 
     async def watch(self) -> None:
         """Notices a restore of the read model while no message arrives."""
-        with suppress(Exception):  # align has ended the runner with it
+        with suppress(Exception):  # on an error, align has already stopped the projector
             while True:
                 await self.align({})
                 await asyncio.sleep(WATCH_EVERY)
@@ -96,7 +97,7 @@ class Projection(Subscription):
             except Outage as outage:
                 log.warning("point %s: %s", self.point, outage)
                 if state_of(outage) == LOCK_NOT_AVAILABLE and await self.evict(rows, idle):
-                    idle *= 2  # or two runners with a slow handler could interrupt each other for ever
+                    idle *= 2  # wait longer, or two slow projectors could kill each other's sessions forever
             if (await asyncio.wait({self.stopped}, timeout=next(backoff)))[0]:
                 raise Interrupted
 
@@ -127,7 +128,7 @@ class Projection(Subscription):
         except Interrupted:
             raise
         except Exception as error:
-            self.fail(error)  # end it first, so that no message is blamed
+            self.fail(error)  # stop the projector first, so that the error is not charged to a message
             raise
 
     async def check(self, firsts: Mapping[int, Message], locked: list[int]) -> tuple[Rows, Alignment]:
@@ -144,7 +145,8 @@ class Projection(Subscription):
         except Error as error:
             if error.status != 404:
                 raise Outage(error, "the broker to check the stored offsets") from error
-            # An earlier broker lacks the route. A missing point or stream is for the subscription to handle.
+            # A 404 is not an error here: either an older broker lacks this endpoint, or the
+            # replication point or stream is missing, which the subscription handles.
             result = {"discard": error.code in ("point_not_found", "channel_not_found")}
         held.rows |= {row["partition"]: (row["offset"], row["messageId"]) for row in result.get("store", [])}
         await self.database.run(self.offsets.save, held)
@@ -195,7 +197,7 @@ class Projection(Subscription):
             except Stop:
                 self.stopping = True  # the whole batch counts as handled, so finish it before stopping
             held.rows[partition_of(message)] = message.offset, message.id
-            if not self.database.in_transaction():  # this fails after a rollback, and records what a commit has applied
+            if not self.database.in_transaction():  # the handler committed (save offsets) or rolled back (fail)
                 await self.offsets.save(held)
                 await self.database.commit()
         await self.offsets.save(held)

@@ -80,7 +80,7 @@ class Publisher:
                 elif self.postponed:
                     self.more.clear()
                     await self.more.wait()
-        except Exception as error:  # for example from a token callback
+        except Exception as error:  # unexpected, such as an error raised by the user's token callback
             failure = error
         finally:
             self.on_idle(self.channel)

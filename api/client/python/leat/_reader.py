@@ -212,7 +212,7 @@ class Reader(ABC):
         try:
             await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            opening.cancel()  # a no-op if it has finished
+            opening.cancel()  # a no-op if the connection attempt has finished
         if not opening.done():
             return
         socket, frame = opening.result()
@@ -407,7 +407,7 @@ async def close(socket: aiohttp.ClientWebSocketResponse) -> None:
         async with asyncio.timeout(1):
             await socket.close()
     except (OSError, aiohttp.ClientError):
-        pass  # it is closed in any case
+        pass  # the socket is closed even after an error
 
 
 readers: set[Reader] = set()

@@ -119,12 +119,12 @@ class Subscription(Reader):
 
     def lose(self, error: Error) -> None:
         self.moved = self.moved or error.code == "point_moved"
-        if self.epoch:  # with a point, this only lets the broker check that no restore lost the offset
+        if self.epoch:  # resume here; with a replication point, the offset only detects a restore that lost it
             self.parameters["from"] = self.received
 
     async def is_final(self, error: Error) -> bool:
         if error.code == "unknown_field" and self.parameters.pop("handover", None):
-            return False  # the broker is of an earlier release
+            return False  # retry without the handover parameter, which older brokers reject
         if error.code != "point_taken" or self.named:
             return await super().is_final(error)
         # An earlier, dropped connection may have reached the broker late and taken the point from
@@ -193,7 +193,7 @@ class Subscription(Reader):
         if not self.report_failures:
             return await handle(batch)
         withdrawn = self.withdrawn
-        self.revoked.discard((None, 0))  # an older broker does not distinguish assignments
+        self.revoked.discard((None, 0))  # an older broker's assignments all look alike, so forget this one
         batch = [item for item in batch if tenure(item) not in self.revoked]
         if len(batch) > 1:
             result = await handle(batch)
@@ -259,7 +259,7 @@ class Subscription(Reader):
             if self.commits and not self.auto:
                 await self._commit(socket, lease, next)
                 return True
-            if self.auto or news >= WINDOW // 4 // len(self.handled):  # an ack also grants credit
+            if self.auto or news >= WINDOW // 4 // len(self.handled):  # acks also refill the flow-control window
                 self.told[lease], acked = next, True
                 frame = {"type": "ack", "offset": next - 1}
                 await socket.send_str(dumps(frame | {"lease": lease} if lease else frame))

@@ -126,18 +126,19 @@ class Client:
                 task.set_name(CALL)
             try:
                 result.set_result(await call(client))
-            except BaseException as error:  # also SystemExit, which would end the loop
+            except BaseException as error:  # catch SystemExit too, which would stop the event loop
                 result.set_exception(error)
 
         task = asyncio.run_coroutine_threadsafe(work(), self._loop)
         try:
-            # A signal that reaches another thread does not wake the main one, which alone can run its handler.
+            # Wake up periodically: only the main thread runs signal handlers, and a signal
+            # delivered to another thread does not wake it.
             while not result.done():
                 with suppress(TimeoutError):
                     result.exception(timeout=0.5)
             return result.result()
         except BaseException:
-            if not result.done():  # Ctrl-C
+            if not result.done():  # the wait was interrupted, as by Ctrl-C
                 task.cancel()
                 concurrent.futures.wait([result])
             raise
@@ -150,7 +151,8 @@ def end(client: AsyncClient, loop: asyncio.AbstractEventLoop, thread: threading.
 
     async def close() -> None:
         await client.close()
-        # A call may outlive its reader, as project does to disconnect. If the loop stopped first, its thread would hang.
+        # Wait for unfinished calls, such as project closing its database connection after its
+        # subscription has ended. If the event loop stopped first, the calling thread would hang.
         if calls := [task for task in asyncio.all_tasks() if task.get_name() == CALL]:
             _, late = await asyncio.wait(calls, timeout=1)
             for task in late:

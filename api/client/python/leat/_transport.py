@@ -82,7 +82,7 @@ class Transport:
                 data=body,
                 headers=headers,
                 timeout=timeout,
-                raise_for_status=False,  # Debian 12's aiohttp would not call _check
+                raise_for_status=False,  # check the status ourselves: Debian 12's aiohttp ignores a callback here
             ) as response:
                 await _check(response)
                 return await response.read()

@@ -183,8 +183,8 @@ class EventStore(Transport):
             except Error as error:
                 if error.uncertain and not dedup_id:
                     error.retryable = False  # a retry could apply the update twice
-                # A conflict at an unchanged version would repeat forever: only some of the payloads
-                # were duplicates.
+                # Retry only if the key's version has changed. Otherwise the conflict means that
+                # some, but not all, of the payloads were duplicates, and it would repeat forever.
                 current = error.problem and error.problem.get("current")
                 if not current or current["version"] == history.version:
                     raise
@@ -230,12 +230,12 @@ class EventStore(Transport):
         try:
             return await retry_until_known(lambda: self._send_failure(stream, point, message, report), [])
         except Error as error:
-            if error.code != "unknown_field":  # an older broker, which would count each repetition
+            if error.code != "unknown_field":  # unknown_field: an older broker, which cannot deduplicate retries
                 raise
         return await self._send_failure(stream, point, message, {"reason": reason})
 
     async def _send_failure(self, stream: str, point: str, message: Message, report: Mapping[str, Any]) -> PointOutcome:
-        if message.offset > 0:  # commit earlier messages first: only the point's next message can fail
+        if message.offset > 0:  # commit earlier messages: only the first uncommitted one can be reported as failed
             await self._commit(stream, point, message, message.offset - 1, ("commit_behind",))
         path = "/v1/streams/{name}/points/{point}/fail"
         body = {"offset": message.offset, **report, **delivery_of(message)}

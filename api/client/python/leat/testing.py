@@ -74,7 +74,7 @@ class Broker:
         """Stops the workers, and deletes the broker. Raises what a worker has raised."""
         self._closing.set()
         with self._loan:
-            for _ in range(150):  # repeated, as a worker may start after a close; handlers get 10 s to finish
+            for _ in range(150):  # close the clients repeatedly, as a worker may start late; handlers get 10 s to end
                 for client in self.client, *self._clients:
                     client.close()
                 if not (running := [worker for worker in self._workers if worker.is_alive()]):
@@ -157,7 +157,7 @@ class Broker:
             try:
                 asyncio.run(work_async()) if inspect.iscoroutinefunction(worker) else worker(client)
             except asyncio.CancelledError:
-                pass  # close has ended a call that was not consuming yet
+                pass  # closing the client cancelled a worker that had not begun to consume
             except BaseException as error:
                 self._failures.append(error)
 
@@ -257,7 +257,7 @@ def _start(name: str) -> str:
 
 
 def _stop(process: subprocess.Popen[str]) -> None:
-    with suppress(subprocess.TimeoutExpired):  # a forked child may still hold its stdin
+    with suppress(subprocess.TimeoutExpired):  # a forked child may keep the sandbox's stdin open
         process.communicate(timeout=10)
 
 

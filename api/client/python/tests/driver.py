@@ -201,7 +201,7 @@ async def publish(n: int, given: dict[str, str]) -> None:
         "json": lambda: json.loads(given["value"]),
         "unsendable": lambda: {1, 2},
     }
-    while SYNC and queued < n:  # keeps the threads in order; an unsendable message must come last
+    while SYNC and queued < n:  # publish in order across threads; an unsendable message must come last
         await asyncio.sleep(0.01)
     try:
         payload = values[given["kind"]]()

@@ -44,12 +44,12 @@ class Network:
         Thread(target=self._accept, daemon=True).start()
 
     def _accept(self) -> None:
-        with suppress(OSError):  # closed
+        with suppress(OSError):  # accept raises once the listener is closed
             for n in itertools.count():
                 client = self.listener.accept()[0]
                 try:
                     broker = socket.create_connection(("127.0.0.1", self.port))
-                except OSError:  # it is restarting
+                except OSError:  # the broker is restarting
                     client.close()
                 else:
                     self.connections.append(Connection(self, client, broker, f"{self.seed}/{n}"))
@@ -92,7 +92,7 @@ class Connection:
         self.network.open.wait()
         if not self.forgotten:
             with suppress(OSError):
-                target.shutdown(socket.SHUT_WR)  # what is on its way in the other direction still arrives
+                target.shutdown(socket.SHUT_WR)  # half-close, so that data in the other direction still arrives
 
     def _request(self, stream: BinaryIO) -> bytes:
         request = b""

@@ -57,7 +57,7 @@ def is_retried(job: dict[str, Any], request: bytes) -> bool:
     line = request.partition(b"\r\n")[0].decode()
     if re.match(r"POST /v1/channels/.*/messages", line):
         return b'"dedupId"' in request
-    if "/keys/" in line:  # update does, but load does not
+    if "/keys/" in line:  # update retries its requests for a key, but load does not
         return job["do"] == "keys" and all(call["method"] != "load" for call in job["calls"])
     return not (re.search(r"/transactions|/flow|minOffset=", line) or (job.get("manual") and "/commit" in line))
 
@@ -105,7 +105,7 @@ class Stage:
 
     def start(self, do: str, **options: object) -> Driver:
         job = {"do": do, "url": self.broker.url, "database": self.database, "channel": self.channel, "point": "p"}
-        if FAULTS and "url" not in options:  # otherwise the scenario has a proxy of its own
+        if FAULTS and "url" not in options:  # a scenario that passes a url has its own proxy
             network = self.network(f"{FAULTS}/{self.scenario}/{self.client}/{len(self.drivers)}")
             network.may_cut = lambda request: is_retried(job | options, request)
             job["url"] = network.url
@@ -218,7 +218,7 @@ def a_crash_spares_concurrent_and_fast_handlers(s: Stage) -> None:
 
 def nothing_overtakes_a_failure_of_its_key(s: Stage) -> None:
     s.declare(mode="fifo", maxDeliveries=2, circuit={"enabled": False})
-    first, *others = (  # so large that each has a frame of its own
+    first, *others = (  # messages so large that each needs its own WebSocket frame
         s.api.publish(s.channel, "x" * 300_000, headers={"do": do})["messageId"] for do in ["throw", *[""] * 7]
     )
     worker = s.start("consume", concurrency=2)
@@ -365,7 +365,7 @@ def a_partition_moves_after_its_handlers(s: Stage) -> None:
         where c.name = %s and (p.successor).joined > 0"""
     with psycopg.connect(s.database, autocommit=True) as connection:
         eventually(lambda: connection.execute(asked, [s.channel]).rowcount or new.said("begin", "key"))
-    time.sleep(2.5)  # members look for changes once a second
+    time.sleep(2.5)  # group members check for reassigned partitions once a second
     assert running not in new.said("begin", "key")
     assert not set(old.said("begin", "key")) & set(new.said("begin", "key"))
     s.gate.touch()
@@ -476,7 +476,7 @@ def a_request_gets_its_reply_or_times_out(s: Stage) -> None:
     s.declare()
     requests = [{"value": str(n)} for n in range(5)]
     assert s.start("request", timeout=0.5, messages=requests[:1]).says(1, "failed", "code") == ["timeout"]
-    eventually(s.drained)  # the request expires
+    eventually(s.drained)  # wait until the timed-out request has expired from the queue
     s.start("consume", concurrency=5)
     requester = s.start("request", timeout=50, messages=requests)
     replies = requester.says(5, "reply", "value")

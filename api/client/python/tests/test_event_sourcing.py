@@ -166,7 +166,7 @@ def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
     s.declare("stream", versioned=True, retention={"messages": 1002})
     stored = s.api.append(s.channel, "ann", *range(1005), expected_version=0)
     eventually(lambda: s.api.load(s.channel, "ann", from_version=1005).first == 4)
-    erase(s, stored[1003])  # on the second page
+    erase(s, stored[1003])  # a message on the second page of the key's history
     update = {"method": "update", "key": "ann"}
     made = (
         update,

@@ -80,7 +80,7 @@ def a_lost_failure_report_counts_once(s: Stage) -> None:
 def a_conflict_is_certain_after_lost_responses(s: Stage) -> None:
     s.declare("stream", versioned=True)
     network, requests = s.network(), count()
-    network.loses_response = lambda _: next(requests) % 4 < 3  # an HTTP library may repeat a GET by itself
+    network.loses_response = lambda _: next(requests) % 4 < 3  # lose 3 of 4: HTTP libraries may retry a GET
     stale = {"method": "append", "key": "ann", "expected": 1, "events": [{"payload": 1}]}
     assert s.start("keys", calls=[stale], url=network.url).says(1, "called", "seen") == [{"error": "version_conflict"}]
 

@@ -71,7 +71,7 @@ def a_redelivered_message_is_applied_once(s: Stage) -> None:
     killed.says(len(ids), "end", "id")
     ids += s.publish("", key="a", until=str(s.gate))
     killed.says(len(ids), "begin", "id")
-    killed.process.kill()  # in the middle of a transaction
+    killed.process.kill()  # kill the projector in the middle of a transaction
     killed.process.wait()
     s.gate.touch()
     s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})  # as if no commit had reached the broker

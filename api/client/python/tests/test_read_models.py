@@ -43,7 +43,7 @@ def a_restore_leaves_no_hole(s: Stage) -> None:
     model.sql(RESTORE)
     ids += s.publish("", key="a")
     reaches(model, ids)
-    model.sql(RESTORE)  # and no message follows
+    model.sql(RESTORE)  # the projector must notice this restore although no new message arrives
     reaches(model, ids)
     assert "lacks offset 4" in runner.err.read_text()
 
@@ -91,7 +91,7 @@ def faults_of_the_database_count_no_attempts(s: Stage) -> None:
     model.sql("alter role {0} login")
 
     runner.says(1, "begin", "id")
-    model.sql(KILL)  # between two statements
+    model.sql(KILL)  # kill the projector's database session between two statements
     s.gate.touch()
     assert model.applied() == ids
 
@@ -102,7 +102,7 @@ def faults_of_the_database_count_no_attempts(s: Stage) -> None:
         eventually(lambda: runner.err.read_text().count("lock timeout") > before)
         model.sql("alter role {0} set lock_timeout = '1min'")
         model.sql(KILL)
-        eventually(lambda: model.sql(KILL + " and wait_event = 'relation'"))  # in a statement of the handler
+        eventually(lambda: model.sql(KILL + " and wait_event = 'relation'"))  # kill the handler's session mid-query
     assert model.applied() == ids and not model.parked()
 
 
@@ -124,7 +124,7 @@ def a_reader_that_lost_its_point_cannot_commit(s: Stage) -> None:
     s.publish("commit", until=str(s.gate))
     reader = s.start("subscribe", manual=True)
     reader.says(1, "begin", "id")
-    with psycopg.connect(s.database) as connection:  # as at another broker, so that the reader does not know yet
+    with psycopg.connect(s.database) as connection:  # take over the point in SQL, unnoticed by the reader
         join = "select leat_core.join_point(%s, 'p', 1, 'earliest', 0, null, null, 'test', 'other', 'broker', '1 h')"
         connection.execute(join, [s.channel])
     s.gate.touch()

@@ -74,8 +74,8 @@ def test_connections_are_cut_at_every_moment(
         pauses = module.pauses
         monkeypatch.setattr(module, "pauses", lambda pauses=pauses, **_: pauses(first=0.001, longest=0.01))
 
-    # One frame may hold a whole window. If every connection is cut before that many bytes, a
-    # lagging reader never catches up.
+    # Use a small flow-control window, because one frame may hold all of it. If every connection
+    # were cut before a full frame arrived, a lagging reader would never catch up.
     monkeypatch.setattr(_subscription, "WINDOW", 100)
 
     # A message whose ack the broker confirmed must never be redelivered.
@@ -97,7 +97,7 @@ def test_connections_are_cut_at_every_moment(
     read: list[tuple[str, int]] = []
 
     async def consume(message: Message) -> None:
-        if str(message.id) in acked:  # an exception would only be a nack
+        if str(message.id) in acked:  # do not assert here: in a handler, that would only nack the message
             returned.append(message.id)
         await asyncio.sleep(random.choice([0, 0, 0.002]))
         consumed.append((message.key, message.payload))
@@ -129,7 +129,7 @@ def test_connections_are_cut_at_every_moment(
                             *(publisher.publish(stream, n, key=str(n % 7)) for n in range(first, first + 10)),
                         )
                     async with asyncio.timeout(300):
-                        while await left(direct) or len(acked) < total:  # the last confirmation may be cut, too
+                        while await left(direct) or len(acked) < total:  # the last ack's response may be lost, too
                             check(readers)
                             await asyncio.sleep(0.05)
                     for reader in readers:

@@ -1,4 +1,4 @@
-// The automatic cause of what a handler publishes.
+// Tracks the message being handled, so that it is recorded as the cause of the messages that its handler publishes.
 
 import type { Transport } from './transport.js'
 
@@ -54,6 +54,7 @@ export function causesOf(client: Transport, given?: number[] | null): number[] |
     return given.length === 0 ? undefined : given
   }
   const call = storage?.getStore()
-  // Only for the same broker and user: ids are per broker, and another user may lack the right to name the cause.
+  // Record the handled message as the cause only when publishing to the same broker as the same user: ids are per
+  // broker, and another user may lack the right to refer to that message.
   return call?.id && client.options.autoCause !== false && client.sameAs(call.client) ? [call.id] : undefined
 }

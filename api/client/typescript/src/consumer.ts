@@ -44,7 +44,7 @@ export function atLeastOne(name: string, value: number): void {
 }
 
 const grace = 10_000
-const stallAfter = 100 // ms with all handlers busy before deliveries pause; faster ones gain from prefetch
+const stallAfter = 100 // pause deliveries after all handlers are busy for this many ms; faster ones keep prefetch
 const mostReceipts = 500 // maximum receipts per frame
 const settling = 1 // frame id of settlements; extensions use higher ids
 
@@ -146,7 +146,8 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.extending = setInterval(() => this.extend(), this.lease / 3) // a third of the lease leaves time for two retries
     clearTimeout(this.expiry)
     if (this.held.size > 0 || this.flow) {
-      // Even an empty report tells the broker to start the processing timeout only when a handler starts.
+      // Report which messages are being handled, even if none are: any report makes the broker start a message's
+      // processing timeout only when its handler starts.
       this.tellWorking([...this.held.values()].filter((held) => this.running.has(held)))
       this.extend()
     }
@@ -375,10 +376,10 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     const { receipt, key } = held.message
     if (how !== ack) {
       if (this.held.get(receipt) !== held) {
-        return // another consumer may have the message
+        return // the lease was lost, so another consumer may have the message
       }
       if (this.fifo) {
-        // Later messages of the routing key must not overtake it.
+        // This message was not acked, so keep later messages of its routing key from overtaking it.
         this.blockKey(held)
         this.releaseWaiting((message) => message.key === key)
       }
@@ -418,7 +419,8 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
     const how = this.settlements.get(this.reported[0] ?? '')
     if (how?.action || how?.delay) {
-      // The Nack is invalid, but still counts as a failure.
+      // The broker rejected the action or delay that the handler asked for. Send a plain nack, so that the failure
+      // still counts.
       const failure: Settlement = { type: 'nack', reason: `${how.reason ?? 'snoozed'} (${error.message})`, errorClass: 'Nack' }
       for (const receipt of this.reported) {
         this.settlements.set(receipt, failure)
@@ -463,7 +465,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private extended({ id, failed }: Schemas['SettledFrame']): void {
     const { held = [], until = 0 } = this.extensions.get(id) ?? {}
     this.extensions.delete(id)
-    // A handler may ack its own message, in a transaction.
+    // already_settled need not mean a lost lease: the handler may have acked its own message in a transaction.
     const lost = failed.filter(({ receipt, code }) => !(code === 'already_settled' && this.held.get(receipt)?.lost))
     this.revoke(lost.map(({ receipt }) => receipt))
     for (const one of held) {

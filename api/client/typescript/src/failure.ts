@@ -1,4 +1,4 @@
-// What a handler throws, and what becomes of its message.
+// The errors that a handler can throw, and how each one settles its message.
 
 import type { Schemas } from './types.js'
 

@@ -1,4 +1,4 @@
-// Reading a flow, and waiting for it.
+// Reading a flow (messages linked by cause and effect), and waiting for it to finish.
 
 import { LeatError } from './error.js'
 import type { Transport } from './transport.js'
@@ -33,7 +33,7 @@ export async function complete(client: Transport, first: Flow, scope?: string, s
     flow.truncated ||= page.truncated
     cursor = page.nextCursor
   }
-  flow.messages.sort((a, b) => a.messageId - b.messageId) // pages are ordered by distance, not by id
+  flow.messages.sort((a, b) => a.messageId - b.messageId) // the API orders by causal distance, not by id
   return flow
 }
 

@@ -101,7 +101,7 @@ export async function loadFrom<T, S = unknown>(
     if (from === version) {
       history = { version: 0, first, messages: [], ...(basis && { basis }), ...(snapshotValid && { snapshot }) }
     } else if (page.first > from || page.version < from) {
-      from = version // retention or erasure invalidated the earlier pages
+      from = version // start over: retention or erasure invalidated the pages read so far
       continue
     }
     history.version = page.version

@@ -79,7 +79,8 @@ export class Inbox {
     message: { messageId: number; originMessageId?: number } | string,
     effect: (tx: Database) => unknown,
   ): Promise<boolean> {
-    // Earlier clients record only the id of the copy.
+    // Deduplicate by the original message's id and also by the delivered copy's id, which is all that older clients
+    // recorded.
     const ids = new Set<string | number>(
       typeof message === 'string' ? [message] : [message.originMessageId || message.messageId, message.messageId],
     )
@@ -97,7 +98,7 @@ export class Inbox {
       }
       return first
     } catch (error) {
-      await tx.query('rollback').catch(() => {}) // the connection may be lost
+      await tx.query('rollback').catch(() => {}) // ignore a failed rollback: the connection may be lost
       throw error
     } finally {
       borrowed?.release()

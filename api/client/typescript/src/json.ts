@@ -1,4 +1,4 @@
-// JSON that keeps all digits of integers, and refuses what JSON.stringify would turn into something else.
+// A JSON codec that preserves large integers, and rejects values that JSON.stringify would silently change.
 
 import { LeatError } from './error.js'
 

@@ -35,7 +35,7 @@ export class Offsets {
   /** It needs no right to create tables if the table exists. */
   async create(tx: Database): Promise<void> {
     if ((await tx.query('select where to_regclass($1) is null', [this.table])).rowCount) {
-      // Runners start together, and "if not exists" alone lets one of them fail.
+      // Take a lock, because "create table if not exists" can fail when several projectors start at once.
       await tx.query(`select pg_advisory_xact_lock(hashtext('leat_offsets'));
         create table if not exists ${this.table} (
           stream text not null,
@@ -52,7 +52,8 @@ export class Offsets {
   async lock(tx: Database, locked: number[]): Promise<Held> {
     const { table, names } = this
     try {
-      // The advisory locks block nobody: they tell evict which sessions are runners.
+      // The shared advisory locks in this query block nobody. They mark the session as a projector's, so that evict can
+      // find it.
       await tx.query(
         `select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
         count(pg_advisory_xact_lock_shared(${key}, p)) from unnest($3::integer[]) p`,

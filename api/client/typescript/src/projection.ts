@@ -38,7 +38,7 @@ type Firsts = Map<number, StreamMessage<unknown>>
 
 const watchEvery = 5000
 const alignTimeout = 15_000
-const frozenAfter = 10 // seconds for which another runner's transaction may be idle while this one waits for its rows
+const frozenAfter = 10 // seconds that a blocking projector may idle in a transaction before its session is ended
 const lockNotAvailable = '55P03'
 
 /**
@@ -77,7 +77,8 @@ export class Projection<T> {
     let watching: Promise<unknown> | undefined
     pool.on('error', ignore)
     try {
-      // A runner without a database must not take the point from one that works.
+      // Reach the database before subscribing, so that a projector that cannot connect does not take the replication
+      // point from a healthy one.
       await this.persist([], (tx) => this.offsets.create(tx))
       watching = this.watch().catch((error) => this.fail(error))
       const options = { point, from: 'earliest', partitions, maxBatch, signal, reportFailures: true }
@@ -127,7 +128,7 @@ export class Projection<T> {
         this.warn(error.message, error.cause)
         if (stateOf(error) === lockNotAvailable && (await this.evict(rows, idle))) {
           this.warn('ended the database session of a frozen runner')
-          idle *= 2 // or two runners with a slow handler could interrupt each other for ever
+          idle *= 2 // wait longer next time, or two slow projectors could evict each other forever
         }
       }
     }
@@ -199,7 +200,8 @@ export class Projection<T> {
       return await this.client.call('post', '/v1/streams/{name}/points/{point}/align', input, { signal })
     } catch (error) {
       if (error instanceof LeatError && error.status === 404) {
-        // An earlier broker lacks the route. A missing point or stream is for the subscription to handle.
+        // A 404 is not fatal here: either an older broker lacks this route, or the point or stream is missing, which
+        // the subscription handles.
         return { discard: error.code === 'point_not_found' || error.code === 'channel_not_found' }
       }
       throw new Outage(error, 'the broker to check the stored offsets')
@@ -245,7 +247,7 @@ export class Projection<T> {
         await this.handler(tx, message)
         held.rows.set(partition, { partition, offset, messageId })
         if (!inTransaction(tx)) {
-          await this.offsets.save(tx, held) // this fails after a rollback, and records what a commit has applied
+          await this.offsets.save(tx, held) // the handler ended the transaction: saves if it committed, fails otherwise
         }
       } else if (messageId <= stored.messageId) {
         passed++ // already applied: neither the offset nor the id is newer

@@ -71,7 +71,7 @@ export class Publisher {
     await undefined // batch the calls of the same tick
     while (this.waiting.length + this.postponed.length > 0) {
       if (this.due) {
-        // Only between batches, or the rest of a batch could overtake the postponed messages.
+        // Requeue postponed messages only between batches, or the rest of a batch could overtake them.
         this.waiting = this.postponed.concat(this.waiting)
         this.postponed = []
         this.paused.clear()

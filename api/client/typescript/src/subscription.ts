@@ -39,7 +39,7 @@ export interface SubscribeOptions {
 }
 
 const window = 1000 // maximum of received but unhandled messages
-const ackGap = 5 // milliseconds between acks that count as commits, so that a busy subscription sends one for many messages
+const ackGap = 5 // minimum ms between auto-commit acks, so that a busy subscription sends one for many messages
 
 /** A received message, or an offset that marks progress past filtered-out messages. */
 interface Item<T> {
@@ -62,7 +62,7 @@ export async function* subscribe<T>(
 ): AsyncGenerator<StreamMessage<T>[], void, void> {
   const subscription = new Subscription<T>(client, stream, options, withdraw)
   const ended = subscription.run()
-  ended.catch(() => {}) // rethrown when the loop ends
+  ended.catch(() => {}) // avoid an unhandled rejection; the error is rethrown when the loop ends
   try {
     for (let batch = await subscription.next(maxBatch); batch.length > 0; batch = await subscription.next(maxBatch)) {
       yield batch.flatMap(({ message }) => message ?? [])
@@ -169,7 +169,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   leave(): void {
     clearTimeout(this.resting)
-    this.told = this.auto ?? this.told // make the last commit explicit, to get it confirmed
+    this.told = this.auto ?? this.told // resend the last auto-commit as an explicit commit, which the broker confirms
     this.auto = undefined
     this.left = true
     this.end()
@@ -177,7 +177,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   protected override query() {
     const { point, from, key, partitions, epoch } = this.options
-    // With a point, the offset only lets the broker check that no restore has lost it.
+    // On reconnect, resume after the last received message. A replication point overrides that offset, which then only
+    // lets the broker detect messages lost in a database restore.
     const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader } : { epoch, from }
     return { point, key, partitions, member: this.member, window, handover: this.handover || undefined, ...place }
   }
@@ -258,7 +259,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.confirm()
         break
       case 'error':
-        // An ack for a partition that has just moved is refused too, but the handover has its offset.
+        // Ignore a rejected ack for a partition that was just reassigned: the handover frame carries its offset anyway.
         if (frame.offset !== undefined && (!this.commits || this.reports(frame.lease ?? '', frame.offset))) {
           this.refused(refusal(frame.problem))
         }
@@ -362,9 +363,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private refused(error: LeatError): void {
     const { code, retryable, uncertain } = error
     if (code === 'commit_behind' || (code === 'point_taken' && this.reported.lease)) {
-      this.confirm() // the point is further already, or another member has the partition
+      this.confirm() // nothing left to commit: the point is already ahead, or the partition was reassigned
     } else if (retryable || uncertain || code === 'point_taken' || code === 'point_moved') {
-      this.responded(error) // the broker may close the connection next
+      this.responded(error) // not fatal here, though the broker may close the connection next
     } else {
       throw error
     }

@@ -176,8 +176,9 @@ export class EventStore extends Transport {
         if (error instanceof LeatError && error.uncertain && !dedupId) {
           throw Object.assign(error, { retryable: false }) // a retry could apply the update twice
         }
-        // A conflict at an unchanged version would repeat for ever: only some of the payloads were duplicates.
-        // So would one of another key than the loaded one, as with an object whose JSON differs from its text.
+        // Do not retry version conflicts that would repeat forever: one at an unchanged version (only some payloads
+        // were duplicates), or one on a different key than was loaded (the key is an object whose JSON differs from its
+        // string form).
         const current = error instanceof LeatError && error.problem?.current
         if (!current || current.version === expectedVersion || current.routingKey !== String(key)) {
           throw error
@@ -235,7 +236,7 @@ export class EventStore extends Transport {
       return await retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }), [], signal)
     } catch (error) {
       if (error instanceof LeatError && error.code === 'unknown_field') {
-        return this.sendFailure(stream, point, message, { reason }) // an older broker would count each repetition
+        return this.sendFailure(stream, point, message, { reason }) // no retries: an older broker would count each as a failure
       }
       throw error
     }
@@ -250,7 +251,7 @@ export class EventStore extends Transport {
   ): Promise<Schemas['PointOutcome']> {
     const { offset, epoch, lease, generation, reader } = message
     if (offset > 0) {
-      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }) // only the next message can fail
+      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }) // a point accepts failures only for its next message
     }
     try {
       const body = { offset, ...report, lease, generation, reader }

@@ -78,7 +78,7 @@ function Results({ of: request }: { of: Request }) {
   const [found, setFound] = useState<Schemas['Found']>()
   const [running, setRunning] = useState(true)
   const [error, setError] = useState<Refusal>()
-  useBusy(running && !found) // later results appear as they come
+  useBusy(running && !found) // the page is aria-busy only until the first search result arrives
   useEffect(() => {
     const control = new AbortController()
     const ended = (error?: Refusal) => {

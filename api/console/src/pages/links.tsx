@@ -150,7 +150,7 @@ function Declare({ of: name }: { of: string }) {
   const match = {
     type,
     ...((type === 'exact' || type === 'topic') && { pattern: form.pattern }),
-    // Text that is not JSON goes as a string, so that the broker says what is wrong.
+    // Invalid JSON is sent as a string, so that the broker reports the validation error.
     ...(type === 'headers' && {
       mode: form.mode as 'all',
       headers: faultOf(form.headers) ? form.headers : new RawJSON(form.headers),

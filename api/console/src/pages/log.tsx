@@ -34,7 +34,7 @@ async function look(query: Record<string, string>, signal: AbortSignal, before?:
   const end = Date.now() + 3000
   let settled = 0
   let { cursor } = query
-  // Each page searches only a part of the log.
+  // Keep fetching pages, because each request scans only part of the log and may find few matches.
   do {
     const input = { query: { ...query, cursor, from, order: 'desc', follow: true, payload: false, limit: most } }
     const page = await call('get', '/v1/events', input, { signal })

@@ -159,7 +159,7 @@ function Now({ of, events, copies }: { of: Message; events: Event[]; copies: Mem
       return <>Nobody took it in time: it expired {ago}.</>
     case 'deleted':
       return <>It was deleted with its channel {of.channel}.</>
-    default: // discarded or purged
+    default: // the message was discarded or purged
       return (
         <>
           {last ? `${who ?? 'The broker'} removed it` : 'It was removed'} from <ChannelLink name={of.channel} /> {ago}

@@ -25,7 +25,7 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     flow.truncated ||= page.truncated
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
-  flow.messages.sort((a, b) => a.messageId - b.messageId) // pages are ordered by distance, not by id
+  flow.messages.sort((a, b) => a.messageId - b.messageId) // the API orders by causal distance, not by id
   return flow
 }
 

@@ -70,7 +70,7 @@ function stepsOf(events: Event[]): Step[] {
       last.event = event
       last.times++
     } else if (dataOf(event).cause !== 'redrive') {
-      steps.push({ event, times: 1 }) // a redrive's copy is skipped: the next event describes it
+      steps.push({ event, times: 1 }) // omits the copy event of a redrive, which the next event describes
     }
   }
   return steps

@@ -107,7 +107,7 @@ export function Trouble({ of: { alerts, alertBacklogs = [], alertLags = [] } }: 
       >
         {channels.map(([channel, problems]) => {
           const queue = alertBacklogs.find((b) => b.queue === channel)
-          const point = alertLags.find((lag) => lag.stream === channel) // the one that is furthest behind
+          const point = alertLags.find((lag) => lag.stream === channel) // the stream's most lagging replication point
           const wait = queue?.waitSeconds ?? point?.lagSeconds
           const { action, path } = problems[0] as Problem
           return (

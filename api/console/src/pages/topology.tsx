@@ -9,7 +9,7 @@ import { ChannelLink, channelPath } from '../ui/value'
 import { type Observed, ObservedFlows, selectFlows } from './topology_flows'
 
 const most = 300 // maximum number of channels in the graph
-const mostLookups = 40 // limit for channels that appear only through observed flows
+const mostLookups = 40 // maximum lookups of channels known only from observed traffic
 
 interface Edge {
   from: string

@@ -41,7 +41,7 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
   'message.recovered': ['recovered', 'by', 'ready'],
   'message.redriven': ['redriven', 'by', 'done'],
   'message.erased': ['erased', 'by', 'gone'],
-  // Copy events, keyed by their cause.
+  // Labels for events that copy a message, keyed by why it was copied.
   link: ['copied along links', '', 'done'],
   dead_letter: ['copied to the dead-letter channel', '', 'done'],
   redrive: ['copied to another channel', 'by', 'done'],
@@ -51,7 +51,7 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
 function kindOf(event: Event): (typeof kinds)[string] {
   const data = dataOf(event)
   if (event.kind === 'channel.altered' && Object.keys(data).join() === 'paused') {
-    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // as shown in a message's history
+    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // the wording for a message's history
   }
   if (data.snoozed) {
     return ['snoozed', 'by', 'delayed']

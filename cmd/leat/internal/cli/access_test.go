@@ -71,7 +71,7 @@ func TestUsersOnTheCommandLine(t *testing.T) {
 	shop := keep("shop", broker.Leat(as(admin, "token", "create", "shop", "--label", "web", "--ttl", "1h")...))
 	broker.Leat(as(shop, "publish", "orders.new", "1")...)
 	require.Contains(t, broker.Exits(exitFailed, "", as(shop, "channel", "declare", "other")...).Errs, "forbidden")
-	require.Contains(t, broker.Leat(as(shop, "consume", "orders.new", "--count", "1")...), "1") // over a WebSocket
+	require.Contains(t, broker.Leat(as(shop, "consume", "orders.new", "--count", "1")...), "1") // consume authenticates over a WebSocket
 	require.Contains(t, broker.Leat(as(admin, "log", "--actor", "shop", "-o", "table")...), "shop/tester")
 	require.Contains(t, broker.Leat(as(admin, "user", "list")...), "publish,consume:orders.#")
 

@@ -30,7 +30,7 @@ var fieldFlags = map[string]string{
 // flagFor returns the flag of cmd that sets a field of the API, or nil.
 func flagFor(cmd *cobra.Command, field string) (found *pflag.Flag) {
 	for _, f := range spec.PolicyFields() {
-		if field == "policy."+f.Path || field == f.Path && strings.HasPrefix(field, "retry.") { // points use the retry fields without the prefix
+		if field == "policy."+f.Path || field == f.Path && strings.HasPrefix(field, "retry.") { // for replication points, the retry fields have no "policy." prefix
 			return cmd.Flags().Lookup(f.Flag)
 		}
 	}
@@ -96,7 +96,7 @@ func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
 	}
 	switch flag := flagFor(cmd, field); {
 	case p.Code == eventstore.ChannelNotFound && strings.Contains(p.Detail, ": it is a"):
-		return "" // the channel is of another kind, and the detail says what to do with that
+		return "" // wrong kind of channel: the error's detail already says what to do
 	case p.Code == eventstore.ChannelNotFound && strings.HasPrefix(p.Detail, "The archive "):
 		return "leat log --archive with --kind channel.declared lists its channels"
 	case p.Code == eventstore.MessageNotFound && command == "trace" && cmd.Flags().Changed("archive"):

@@ -47,7 +47,8 @@ func TestErrorsOfABucketNameTheNextStep(t *testing.T) {
 	}
 }
 
-// A real request would take seconds, because it is retried.
+// An unreachable object store is not reported as an unreachable broker. The error is constructed, because a real
+// request would be retried for seconds.
 func TestASilentBucketIsNotBlamedOnTheBroker(t *testing.T) {
 	t.Parallel()
 	refused := &url.Error{Op: "Get", URL: "http://127.0.0.1:1/logs", Err: &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}}

@@ -268,7 +268,7 @@ func TestBrokerWithTheWrongArchive(t *testing.T) {
 		return q
 	}
 
-	// Retention drops the flow while it is being read.
+	// Retention drops the events of a flow (a chain of caused messages) while the query is reading them.
 	want, err := continued(own).Flow(t.Context(), old, queries.FlowFilter{})
 	require.NoError(t, err)
 	drop := sync.OnceFunc(a.dropClosed)
@@ -308,7 +308,7 @@ func TestSearchInAGrowingArchive(t *testing.T) {
 	assert.Subset(t, after, before)
 	require.Len(t, after, len(before)+1)
 
-	// The search reads nothing of a file without its channel.
+	// The search skips archive files that do not contain the searched channel.
 	a.Publishf("accounts", `{"payload":"DE03"}`)
 	files := clitest.Value[archive.Manifest](a.Process, "archive", "--to", dir).Files
 	last := filepath.Join(dir, files[len(files)-1].Name)
@@ -317,8 +317,8 @@ func TestSearchInAGrowingArchive(t *testing.T) {
 	require.Contains(t, a.Exits(exitFailed, "", "find", "--text", "DE03", "--archive", dir).Errs, last)
 }
 
-// A message's causes are sealed together with its dedupId. When an erasure rewrites them, the log's record must also
-// match the archive.
+// The proof of a flow (a chain of caused messages) still verifies after an erasure in the archive. A message's causes
+// are hashed together with its dedupId, so when an erasure rewrites them, the log's record must also match the archive.
 func TestFlowProofOfAnErasedArchive(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")

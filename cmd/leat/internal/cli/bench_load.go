@@ -21,10 +21,10 @@ import (
 
 const (
 	benchPrefix     = "leat-bench-"          // name prefix of benchmark channels
-	benchAhead      = 1000                   // lowest cap on how far publishers may run ahead of consumers
+	benchAhead      = 1000                   // publishers may always be at least this many messages ahead of consumers
 	benchIdle       = 10 * time.Second       // after this time without a message, the other messages count as lost
 	benchPause      = 100 * time.Millisecond // backoff after an error
-	benchAckWait    = 10 * time.Millisecond  // short long-poll timeout for polls with acks, which are only counted on return
+	benchAckWait    = 10 * time.Millisecond  // long-poll timeout if the poll carries acks; short, as they count only on return
 	benchDeleteTime = 30 * time.Second       // timeout for deleting the channel
 )
 
@@ -40,7 +40,8 @@ type load struct {
 	consume  *side
 	expected int64 // number of deliveries to wait for
 
-	// make compare replaces these, to put the same load on other protocols and servers.
+	// The comparison benchmark (make compare) replaces these functions, to put the same load on other protocols and
+	// servers.
 	send     sender
 	consumer func(ctx context.Context, connected func())
 }
@@ -55,7 +56,7 @@ func newLoad(config benchConfig, broker *client.Client) *load {
 	}
 	switch {
 	case config.work == benchConsume && config.push:
-		l.consume.from = "" // a pushed message has no poll to measure from
+		l.consume.from = "" // report no latency: it is measured from the poll, and push consumers do not poll
 	case config.work == benchConsume:
 		l.consume.from = "poll to ack"
 	}
@@ -79,8 +80,7 @@ func (l *load) measure(ctx context.Context) (err error) {
 	if l.work == benchStream {
 		kind = commands.Stream
 	}
-	// If the response to the declaration was lost, the channel may exist. So this also runs
-	// after an error.
+	// Delete the channel even if its declaration failed: it may exist if only the response was lost.
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), benchDeleteTime)
 		defer cancel()
@@ -212,7 +212,7 @@ func benchPayload(at time.Time, size int) []byte {
 // messageAge returns the time since a message was published.
 func messageAge(c api.Content) time.Duration {
 	text, _, _ := bytes.Cut(c.Bytes()[1:], []byte{' '})
-	at, _ := strconv.ParseInt(string(text), 10, 64) // the format is that of benchPayload
+	at, _ := strconv.ParseInt(string(text), 10, 64) // cannot fail: benchPayload wrote this timestamp
 	return time.Since(time.Unix(0, at))
 }
 

@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// chainResult is the result of verifying the whole chain.
+// chainResult is the result of verifying the log's whole hash chain.
 type chainResult struct {
 	Intact   bool             `json:"intact"`
 	Seals    int              `json:"seals"`
@@ -40,7 +40,7 @@ type signedPart struct {
 	sinceTo    eventstore.Position // the last position that the older checkpoint covers
 }
 
-// verifyChain verifies the chain page by page.
+// verifyChain verifies the log's hash chain page by page.
 func verifyChain(ctx context.Context, k keeper, p printer, expect string, limit int, signed *signedPart) error {
 	var at, end atomic.Int64
 	done := follow(ctx, "verifying", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
@@ -65,7 +65,7 @@ func verifyChain(ctx context.Context, k keeper, p printer, expect string, limit 
 	if expect != "" {
 		result.Expected = &met
 	}
-	if signed != nil && signed.trust.older != nil && (signed.sinceTo > 0 || signed.trust.since() == 0) { // an older broker does not report sinceTo
+	if signed != nil && signed.trust.older != nil && (signed.sinceTo > 0 || signed.trust.since() == 0) { // skip the erasure count if the broker is too old to report sinceTo
 		since := slices.DeleteFunc(slices.Sorted(slices.Values(result.erasures)), func(p eventstore.Position) bool { return p <= signed.sinceTo })
 		result.ErasuresSince = new(len(slices.Compact(since)))
 	}

@@ -27,7 +27,7 @@ type cli struct {
 	field   *selection // nil without --field
 	log     io.Writer  // for the log of leat serve
 
-	identity string // fingerprint of the last connect
+	identity string // fingerprint of the broker URL and credentials that connect last used
 }
 
 func (c *cli) addFlags(cmd *cobra.Command) {

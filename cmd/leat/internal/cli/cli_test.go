@@ -268,7 +268,7 @@ func checkNumbers(t *testing.T, p *clitest.Process) {
 }
 
 func checkLog(t *testing.T, p *clitest.Process) {
-	// More than a page, each event once, in order.
+	// leat log prints each event once and in order, across several pages.
 	var last eventstore.Position
 	n := 0
 	for line := range strings.Lines(p.Leat("log")) {

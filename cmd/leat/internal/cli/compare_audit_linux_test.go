@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	auditOrders = 100_000 // in the smaller log
+	auditOrders = 100_000 // orders in the smaller of the two logs; the other has ten times as many
 	auditBatch  = 1000
 	auditFlow   = 20 // messages in a chain of causes
 )
@@ -27,7 +27,8 @@ type auditSample struct {
 	key string
 }
 
-// startAudited runs a broker with a history of acked orders, each with its own key. The last order of each batch begins a flow.
+// startAudited runs a broker with a history of acked orders, each with its own routing key. The last order of each
+// batch starts a chain of caused messages.
 func (a *arena) startAudited(orders int) *contestant {
 	b, ctx, on := a.b, a.b.Context(), a.startLeat(*compareLeat)
 	_, err := on.http.DeclareChannel(ctx, "orders", api.ChannelSpec{})

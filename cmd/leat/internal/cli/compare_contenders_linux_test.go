@@ -51,7 +51,8 @@ func (a *arena) prepare(l *load, workload, contender string) (on *contestant, re
 	return on, remove
 }
 
-// stamped counts latency from the publish. A timer that fires late would add the same to every contender.
+// stamped timestamps payloads just before sending, so that latency counts from the actual publish. Otherwise a late
+// rate-limit timer would add the same delay to every compared system.
 func stamped(send sender) sender {
 	return func(ctx context.Context, messages []api.Message) error {
 		for i := range messages {

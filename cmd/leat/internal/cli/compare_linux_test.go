@@ -98,8 +98,8 @@ func comparisons() []comparison {
 		comparison{"stream-1", "http", "http-release", throughput, 0.9}, comparison{"stream-100", "http", "http-release", throughput, 0.9})
 }
 
-// BenchmarkCompare is make compare. The contenders of a workload take short turns, so that noise hits all of them alike,
-// and only figures of the same round are divided.
+// BenchmarkCompare implements make compare. The compared systems take short turns at each workload, so that noise
+// affects them alike, and ratios are computed only between results of the same round of turns.
 func BenchmarkCompare(b *testing.B) {
 	if *compareLeat == "" {
 		b.Skip("run make compare")
@@ -152,7 +152,7 @@ func (a *arena) measure(w workload, name string, length time.Duration) (got figu
 	b, ctx := a.b, a.b.Context()
 	config := w.benchConfig
 	if config.rate > 0 {
-		length *= 2 // a median needs enough messages
+		length *= 2 // run rate-limited loads longer, to get enough samples for a median
 	}
 	config.size, config.duration, config.count = 256, length, int(math.Ceil(float64(config.count)*length.Seconds()))
 	l := newLoad(config, nil)
@@ -173,7 +173,7 @@ func (a *arena) measure(w workload, name string, length time.Duration) (got figu
 	before := cpuTime(b, on.pid)
 	require.NoError(b, run(ctx))
 	require.NoError(b, l.failure(), "%s, %s", w.name, name)
-	a.settle() // work that a server defers counts, too
+	a.settle() // wait for the servers' deferred background work, so that it is measured too
 	f := measured.figure(l.began, l.size)
 	got[throughput], got[latency] = f.PerSecond, f.Latency.P50.Duration().Seconds()*1000
 	got[cpu] = float64((cpuTime(b, on.pid) - before).Microseconds()) / float64(f.Messages)

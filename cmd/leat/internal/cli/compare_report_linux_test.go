@@ -30,7 +30,7 @@ func (m measure) format(value float64) string {
 	return fmt.Sprintf([...]string{"%.0f/s", "%.1f ms", "%.0f µs"}[m], value)
 }
 
-// figures are the result of one turn, by measure.
+// figures are the throughput, latency and CPU time of one benchmark run, indexed by measure.
 type figures [3]float64
 
 // turns has the figures of each round, by workload and contender.
@@ -43,7 +43,7 @@ type comparison struct {
 	aim              float64
 }
 
-// name is what ROWS selects by.
+// name returns the row's name, which the ROWS variable of make compare filters on.
 func (c comparison) name() string {
 	return fmt.Sprintf("%s:%s/%s:%s", c.workload, c.of, c.to, strings.ToLower(c.measure.String()))
 }

@@ -113,7 +113,7 @@ func (a *arena) startPostgreSQL() *contestant {
 	config, err := pgxpool.ParseConfig(server.URL())
 	require.NoError(b, err)
 	config.MaxConns = 16
-	config.ConnConfig.RuntimeParams["enable_seqscan"] = "off" // its tables are too new to have statistics
+	config.ConnConfig.RuntimeParams["enable_seqscan"] = "off" // force index scans: the tables are too new to have planner statistics
 	config.ConnConfig.RuntimeParams["search_path"] = "public, message_store"
 	pool, err := pgxpool.NewWithConfig(b.Context(), config)
 	require.NoError(b, err)

@@ -138,7 +138,7 @@ func (a *arena) startMessageDB() *contestant {
 // overMessageDB writes each routing key to a stream of one category, and a batch in one transaction. Subscribers poll the
 // category, every 5 ms when idle.
 func (a *arena) overMessageDB(l *load, on *contestant, workload string) (remove func()) {
-	const writeSQL = `select write_message($1, $2, 'OrderPlaced', $3, $4, $5::bigint - 1)` // its versions begin at 0
+	const writeSQL = `select write_message($1, $2, 'OrderPlaced', $3, $4, $5::bigint - 1)` // subtract 1, because Message DB counts versions from 0
 	l.send = func(ctx context.Context, messages []api.Message) error {
 		var batch pgx.Batch
 		for _, m := range messages {
@@ -223,7 +223,8 @@ func (a *arena) withEntities(l *load, workload string, loadKey func(ctx context.
 	}
 }
 
-// expectMessages keeps a wrong result from counting as a fast one.
+// expectMessages fails if a query returned the wrong number of messages, so that a fast but wrong result does not
+// count.
 func expectMessages(want, got int, err error) error {
 	if err == nil && got != want {
 		return fmt.Errorf("got %d messages instead of %d", got, want)

@@ -67,7 +67,7 @@ func flagValues() map[string][]string {
 // completeFlags lets shells complete the values of all flags.
 func (c *cli) completeFlags(cmd *cobra.Command) {
 	cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
-		// It fails only for a flag that has its function already.
+		// Registration fails only if the flag already has a completion function.
 		_ = cmd.RegisterFlagCompletionFunc(flag.Name, func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 			return c.completeFlag(cmd, args, flag)
 		})

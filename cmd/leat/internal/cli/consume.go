@@ -109,9 +109,9 @@ type consumer struct {
 	consumeFlags
 	enough context.CancelFunc
 	fifo   atomic.Bool
-	stuck  atomic.Bool // --no-ack cannot reach its count
+	stuck  atomic.Bool // with --no-ack, held messages block their FIFO keys before --count is reached
 
-	recordsCauses atomic.Bool // the broker supports causes
+	recordsCauses atomic.Bool // the broker can record which message caused another
 
 	mu           sync.Mutex
 	begun, ended int
@@ -134,7 +134,7 @@ func consume(c *call, f consumeFlags) error {
 	switch {
 	case f.noAck:
 		handle = e.look
-		f.Grace = time.Nanosecond // the handlers merely hold their messages
+		f.Grace = time.Nanosecond // no shutdown grace period: --no-ack handlers have no work to finish
 	case f.command != "":
 		handle = e.execute
 	}
@@ -274,7 +274,7 @@ func (e *consumer) execute(ctx context.Context, d api.Delivery) error {
 	}
 	if err != nil {
 		e.note("message %d: %v", d.MessageID, failure)
-		return errors.New(err.Error()) // unwrapped, or its causes would be stored as a useless stack
+		return errors.New(err.Error()) // flatten the error, or the nack would store its chain as a useless stack trace
 	}
 	return nil
 }

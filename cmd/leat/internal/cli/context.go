@@ -50,7 +50,7 @@ func (c *cli) applyContext() error {
 	}
 	saved, err := f.get(c.context)
 	if err != nil {
-		return &exitError{exitUsage, err.Error()} // exit code 4 would tell a script that a queue is empty
+		return &exitError{exitUsage, err.Error()} // a usage error, because scripts would read exit code 4 as "queue is empty"
 	}
 	if c.isSet("url") && strings.TrimRight(c.url, "/") != strings.TrimRight(saved.URL, "/") {
 		fmt.Fprintf(c.log, "leat: the context %s is not used, because --url or LEAT_URL names another broker\n", plain(c.context))
@@ -166,7 +166,7 @@ func (s *savedContext) set(cmd *cobra.Command, token string) (err error) {
 			continue
 		}
 		if *setting = flags.Lookup(name).Value.String(); *setting != "" && name != "url" && name != "client" {
-			if *setting, err = filepath.Abs(*setting); err != nil { // later commands run in other directories
+			if *setting, err = filepath.Abs(*setting); err != nil { // store an absolute path, because later commands may run in other directories
 				return err
 			}
 		}

@@ -64,7 +64,7 @@ func readContexts(path string) (contextFile, error) {
 		return f, fmt.Errorf("other users have access to the credentials in %s: run %s", path, suggest("chmod 600", path))
 	}
 	if err := json.Unmarshal(data, &f); err != nil {
-		// The parser's text may quote a part of a token.
+		// Leave out the JSON parser's error, because it may quote part of a token.
 		return f, fmt.Errorf("%s is not a file of contexts: correct its JSON, or delete it and run leat context save", path)
 	}
 	if f.Contexts == nil {

@@ -49,8 +49,8 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 			return err
 		}
 		if req.ContentType == "" && req.PayloadBase64 != nil && !json.Valid(req.PayloadBase64) {
-			// If the user may not read the dead letter, the broker chooses the content type, although it cannot tell
-			// text from bytes.
+			// A non-JSON correction of a JSON dead letter needs a new content type. If the user may not read the dead
+			// letter, the broker chooses the type instead, although it cannot tell text from binary data.
 			if dead, unread := c.broker.Message(c.ctx(), id); unread == nil && api.IsJSON(dead.ContentType) {
 				req.ContentType = typeOf(req.PayloadBase64)
 			}
@@ -96,7 +96,7 @@ func correctedPayload(c *call, f *publishFlags) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read payload: %w", err)
 	}
-	if len(payload) == 0 { // probably a failed command earlier in the pipeline
+	if len(payload) == 0 { // empty input probably means that an earlier command in the shell pipeline failed
 		return nil, wrongUsage(c.cmd, "the file or standard input is empty; for an empty payload, give '' as the argument")
 	}
 	if text := literal.Text(payload); json.Valid(text) {

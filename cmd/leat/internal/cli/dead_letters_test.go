@@ -45,7 +45,7 @@ func TestDeadLettersByHand(t *testing.T) {
 	broker.Leat("verify")
 }
 
-// A recovery that circuits prevent names a command that works.
+// If an open circuit blocks the recovery of dead letters, the CLI suggests a command that works.
 func TestRecoveryBehindACircuit(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)

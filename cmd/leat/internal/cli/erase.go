@@ -155,7 +155,8 @@ func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing
 	})
 }
 
-// uncountedArchive returns the continuous archive if an erasure reaches messages there that its result does not count, or else "".
+// uncountedArchive returns the location of the broker's continuous archive if the erasure also affects messages there
+// that the result's counts leave out. Otherwise it returns "".
 func uncountedArchive(result *api.Erasure) string {
 	if result.Remains != nil {
 		for _, place := range result.Remains.Places {

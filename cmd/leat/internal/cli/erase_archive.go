@@ -29,7 +29,7 @@ type archiveErasure struct {
 	dir       string
 	eraser    *archive.Eraser
 	plan      *archive.ErasurePlan
-	delegated bool // left to the broker, which writes this archive itself
+	delegated bool // the broker writes this archive, so it also performs the erasure there
 	closed    bool
 }
 
@@ -65,7 +65,7 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.UnknownField { // an older broker rejects the request's newer fields
 		result, err = a.inLog(request, reason, 0)
 	}
-	if request.DryRun && a.delegated { // the plan has what the broker could not count
+	if request.DryRun && a.delegated { // omit the broker's note on uncounted archived messages: the plan counts them
 		result.Remains = nil
 	}
 	if err != nil || request.DryRun {
@@ -73,7 +73,7 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 	}
 	result.Remains = cmp.Or(result.Remains, &api.Remains{Places: []api.Remnant{}})
 	result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool {
-		return r.Kind == "archive" && !a.closed && (a.delegated || r.Name == "") // the continuous archive has a name
+		return r.Kind == "archive" && !a.closed && (a.delegated || r.Name == "") // r.Name is set only for the archive that the broker writes continuously
 	})
 	if a.delegated {
 		return result, a.awaitBroker(result.End, failure)
@@ -154,7 +154,7 @@ func (a *archiveErasure) remains(left archive.Leftovers) (places []api.Remnant) 
 			"no longer verifies against one. Start it with the key, and repeat the command."})
 	}
 	if a.closed {
-		if again, err := a.findRevived(a.dir); err != nil { // only affects earlier erasures; this one is complete
+		if again, err := a.findRevived(a.dir); err != nil { // not fatal: this check concerns only earlier erasures, undone by a restore
 			places = append(places, api.Remnant{Kind: "backup", Detail: fmt.Sprintf(
 				"The log may have messages that the archive records as erased. The check has failed: %v", err)})
 		} else if again.intact > 0 {
@@ -212,8 +212,8 @@ type revived struct {
 	schedules []string
 }
 
-// findRevived compares the log with an archive. An event is the same only if its time is, so the archive of another log
-// finds nothing.
+// findRevived finds messages that an archive records as erased, but that a database restore has brought back into the
+// log. Events must also match by timestamp, so an unrelated log's archive yields nothing.
 func (c *call) findRevived(dir string) (found revived, err error) {
 	erased, err := archive.ReadErased(dir)
 	if err != nil {
@@ -228,8 +228,8 @@ func (c *call) findRevived(dir string) (found revived, err error) {
 	return found, err
 }
 
-// eventsNear visits the events of some kinds at some positions, which are in ascending order, and some between them. It returns
-// where the log begins.
+// eventsNear visits the events of the given kinds at the given positions, which must be ascending. It reads in ranges,
+// so it may also visit events in between. It returns the log's first position.
 func (l erasingLog) eventsNear(ctx context.Context, positions []eventstore.Position, visit func(*api.Event), kinds ...eventstore.Kind) (eventstore.Position, error) {
 	log, err := l.broker.Log(ctx)
 	for err == nil && len(positions) > 0 {
@@ -290,7 +290,8 @@ func (c *call) eraseRevived(found revived, reason string) (api.Erasure, error) {
 	return sum, err
 }
 
-// afterFailedArchive repeats the erasures of an archive that no longer fits the log: the database may be from a backup.
+// afterFailedArchive handles an archive that no longer matches the log. The database may have been restored from a
+// backup, so it reapplies to the log the erasures that the archive records.
 func (c *call) afterFailedArchive(dir string, failure error) error {
 	found, err := c.findRevived(dir)
 	if err != nil || found.intact == 0 { // the original error is more informative

@@ -71,7 +71,7 @@ func TestEraseSparesAMessageWithAReusedID(t *testing.T) {
 	require.Contains(t, a.Leat("peek", "people"), "Cem")
 }
 
-// oneReceipt is a broker that fails after its first receipt.
+// oneReceipt is a broker that fails after it has signed one erasure receipt.
 type oneReceipt struct {
 	archiveSource
 	given bool

@@ -33,7 +33,8 @@ func (a *archiveErasure) awaitBroker(end eventstore.Position, failure string) er
 	if err := a.awaitErasure(end, failure); err != nil {
 		return fmt.Errorf("the messages are erased in the log, but not yet in the archive: %w", err)
 	}
-	// A directory of this machine may have the same name as the broker's.
+	// Check that the messages are really gone: the local directory may be a different archive with the same path as the
+	// broker's.
 	n, err := a.eraser.Unerased(a.ctx(), a.plan)
 	if err == nil && n > 0 {
 		err = fmt.Errorf("%s still has %d of the messages: if it is another archive than the broker's, give it another name, and repeat the command", a.dir, n)
@@ -41,7 +42,8 @@ func (a *archiveErasure) awaitBroker(end eventstore.Position, failure string) er
 	return err
 }
 
-// failingTimeout is longer than the archiver's backoff. A failure from before the erasure may not concern it.
+// failingTimeout is how long an erasure tolerates an archiver error that predates it, and so may be stale. It is longer
+// than the archiver's retry backoff.
 const failingTimeout = 3 * time.Minute
 
 func (c *call) awaitErasure(end eventstore.Position, earlier string) error {

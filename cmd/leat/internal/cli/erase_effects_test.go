@@ -23,7 +23,8 @@ func TestEraseWithEffects(t *testing.T) {
 	require.Contains(t, p.Leat("erase", "--key", "ann", "--with-effects", "--yes"), "2 messages erased")
 }
 
-// The effects of Eve's order lead from its copy through the archive and the log to a message that the archive does not have yet.
+// An erasure follows the chain of messages that Eve's order has caused: from its copy, through the archive and the log,
+// to a message that is not archived yet.
 func TestEraseWithEffectsInBothTiers(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
@@ -42,7 +43,8 @@ func TestEraseWithEffectsInBothTiers(t *testing.T) {
 	a.Leat("archive", "--to", dir)
 	mail := publish("her mail", reminder)
 
-	// Only another broker reads the continuous archive, so this one has to say that it counts too few.
+	// Simulate a continuous archive that only another broker can read. This broker must then warn that its count leaves
+	// out archived messages.
 	a.SQL(`insert into leat.archiver (location, every) values ('` + dir + `', '1h') returning 1`)
 	uncounted := a.Leat("erase", "--key", "nobody", "--dry-run")
 	require.Contains(t, uncounted, "that only "+dir+" has")
@@ -74,7 +76,8 @@ func TestEraseWithEffectsInBothTiers(t *testing.T) {
 	a.verify(exitOK, "", "--archive", dir)
 }
 
-// The first attempt erases in the log. The second finds nothing there, but must not succeed while the archive has the key.
+// With a damaged archive file, the first erase still removes the routing key from the log. The second finds nothing in
+// the log, but must not report success while the archive has the key.
 func TestEraseAgainBesideADamagedFile(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")

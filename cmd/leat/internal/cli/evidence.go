@@ -46,7 +46,7 @@ func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trust, e
 	if err != nil {
 		return t, wrongUsage(cmd, "--checkpoint: %v", err)
 	}
-	var holder struct { // a proof, or a response of the API
+	var holder struct { // the checkpoint may be embedded in a JSON proof or API response
 		Checkpoint         string
 		Proofs, Extensions []struct{ Checkpoint string }
 	}
@@ -204,7 +204,7 @@ func provenDetail(e *evidence.VerifiedEvent) string {
 	return eventReason(e.Event)
 }
 
-// rows describes what was verified against.
+// rows adds table rows that say which signed checkpoints the verification relied on.
 func (t trust) rows(table *table, c *evidence.Checkpoint, erasures *int) {
 	if c != nil {
 		table.row(fmt.Sprintf("checkpoint: %s, %d events", plain(c.Origin), c.Size))
@@ -230,7 +230,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 	v, err := archive.Verify(ctx, archive.VerifyConfig{Dir: dir, Keys: t.keys, Checkpoint: t.older})
 	done()
 	if err != nil {
-		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // not evidence of tampering
+		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // a cancellation or an outage is no evidence of tampering
 			return err
 		}
 		return refuted(err)

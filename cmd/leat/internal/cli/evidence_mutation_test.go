@@ -33,7 +33,7 @@ var unnoticed = map[string]*regexp.Regexp{
 		`|tree: drop \.segments\[0\]\.first|manifest: drop \.(format|files\[0\]\.previous))$`),
 	"Bookkeeping that is not about events": regexp.MustCompile(`^(manifest: \w+ \.(erased|files\[\d+\]\.(bytes|format|seal|erased|transactions|tree|index|added)|added)` +
 		`|tree: \w+ \.(added|seals.*|segments\[\d+\]\.(added|from|to|channels.*|checkpoint|rewrites\[\d+\]\.added))` +
-		`|tree: (change .*\.salts|(repeat|swap) .*\.rewrites\[\d+\])` + // the salts of absent fields
+		`|tree: (change .*\.salts|(repeat|swap) .*\.rewrites\[\d+\])` + // a changed hash salt goes unnoticed if its field is absent
 		`|log: \w+ tree_segments\.(checkpoint|channels)|log: change tree_segments\.resealed)$`),
 }
 
@@ -152,7 +152,8 @@ func changed(value json.RawMessage) json.RawMessage {
 	return []byte(text[:i] + map[bool]string{true: "2", false: "1"}[text[i] == '1'] + text[i+1:])
 }
 
-// sampler admits each mutation once, whatever indexes it has. The full tests admit all.
+// sampler returns a filter that accepts only the first of the mutations that differ just in array indexes. In full test
+// runs, it accepts all.
 func sampler() func(mutation string) bool {
 	seen, indexes := map[string]int{}, regexp.MustCompile(`\[\d+\]`)
 	return func(mutation string) bool {
@@ -294,7 +295,7 @@ func mutateLog(v *verdicts, a *audited, auditor trust) {
 				require.True(t, run(fmt.Sprintf(`delete from leat.%[1]s; insert into leat.%[1]s table public.%[1]s`, table)))
 			}
 		}
-		// The event of the last seal comes after the checkpoint.
+		// Mutate only rows that the signed checkpoint covers. That excludes the event that records the last sealing.
 		rows := strings.Fields(value(fmt.Sprintf(`select string_agg(%[2]s::text, ' ' order by %[2]s) from leat.%[1]s
 			where %[2]s <= (select max(last_position) from leat.tree_segments)`, table, key)))
 		columns := strings.Fields(value(fmt.Sprintf(`select string_agg(attname || ':' || typname, ' ' order by attnum)
@@ -315,7 +316,7 @@ func mutateLog(v *verdicts, a *audited, auditor trust) {
 					strings.Replace(set, " set", " "+table+"_ set", 1), name, table, key, row, next))
 			}
 		}
-		if table == "events" { // a copy's id is a position without an event, so one can be inserted there
+		if table == "events" { // insert a forged event at a copy's message id, which is an unused log position
 			try("add an event", `insert into leat.events (position, kind) select max(message_ids[1]), 'link.deleted' from leat.events where kind = 'message.copied'`)
 		}
 	}

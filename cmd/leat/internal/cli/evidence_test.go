@@ -134,7 +134,8 @@ func (a *audited) verifyAll(erasures int, archives ...string) {
 	require.Contains(a.T, a.verify(0, "", "--chain"), want)
 }
 
-// A proof has the history of its family, through a correction, and nothing of the other customers of a batch.
+// A message's proof has the history of its origin and copies, including a corrected dead letter, and reveals nothing
+// about other customers in the same batch.
 func TestEvidenceOfAFamily(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
@@ -152,7 +153,7 @@ func TestEvidenceOfAFamily(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, a.verify(exitDifferent, string(text), "--proof", "-"), "concerns neither message "+a.bob)
 
-	// The reason of Bob's failure was also Ada's, but his erasure is no part of her proof.
+	// Bob's and Ada's messages share one failure reason, but erasing his must not show up in her proof.
 	a.Leat("erase", "--id", a.bob, "--reason", "Bob has asked", "--yes")
 	require.Contains(t, a.proven(a.ada), "dead_lettered(withheld)")
 	require.NotContains(t, a.proof(a.ada).Out, "Bob")
@@ -165,12 +166,12 @@ func TestEvidenceOfAFamily(t *testing.T) {
 func TestEvidenceAfterRetention(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
-	a.Leat("erase", "--id", a.eve, "--yes") // it edits the batch of copies that Bob's dead letter keeps
+	a.Leat("erase", "--id", a.eve, "--yes") // rewrites a batch event that retention will keep for Bob's dead letter
 	a.verifyAll(1, "early")
 	a.expire()
 	require.Contains(t, a.proven(a.correction), "published")
 	require.Equal(t, "published routed copied(withheld) delivered dead_lettered", a.proven(a.bob))
-	a.verifyAll(0, "late") // the erasure has left the log
+	a.verifyAll(0, "late") // expect 0 erasures: retention has dropped the erasure event
 
 	a.Leat("erase", "--id", a.correction+","+a.bob, "--archive", filepath.Join(a.dir, "late"), "--yes")
 	require.Contains(t, a.proven(a.correction), "published(erased)")
@@ -187,7 +188,8 @@ func TestEvidenceAfterRetention(t *testing.T) {
 	}
 }
 
-// Two batches have failed. After the second erasure, a row of the failures has the same count, but from other events.
+// The read models still verify after erasures in two dead-lettered batches. The second erasure leaves a row of the
+// failure statistics with the same count, but derived from different events.
 func TestViewsVerifyAfterErasuresInFailedBatches(t *testing.T) {
 	t.Parallel()
 	p := clitest.Serve(t, "--database-url", dbtest.URL(dbtest.New(t)))

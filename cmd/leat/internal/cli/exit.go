@@ -157,7 +157,7 @@ func maskPasswords(text string) string {
 func withoutPassword(broker string) string {
 	address, err := url.Parse(broker)
 	if err != nil {
-		return "" // the URL was refused before
+		return "" // an invalid URL has already been rejected
 	}
 	return address.Redacted()
 }

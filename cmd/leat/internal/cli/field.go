@@ -71,7 +71,7 @@ func (s *selection) path(t reflect.Type) ([]string, error) {
 	}
 	for i, step := range path {
 		if t.Kind() == reflect.Map || t.Kind() == reflect.Interface || t == reflect.TypeFor[json.RawMessage]() {
-			break // the remaining names are user-defined
+			break // the rest of the path names user-defined keys, which cannot be validated
 		}
 		found, ok := lookUp(known, step)
 		switch {
@@ -168,7 +168,7 @@ func appendValues(text []byte, value json.RawMessage, path []string, inPayload b
 		}
 		return appendValues(text, payload, path[1:], true)
 	}
-	if dotted, ok := object[strings.Join(path, ".")]; ok { // a header such as trace.id
+	if dotted, ok := object[strings.Join(path, ".")]; ok { // the key itself may contain dots, like the header trace.id
 		return appendValues(text, dotted, nil, inPayload)
 	}
 	return appendValues(text, object[path[0]], path[1:], inPayload || path[0] == "headers")

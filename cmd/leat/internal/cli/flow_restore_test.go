@@ -25,7 +25,7 @@ func TestFlowsSurviveRebuildAndRestore(t *testing.T) {
 	copied := p.Take("orders").MessageID
 	p.Leat("publish", "invoices", "2", "--caused-by", copied.String())
 
-	// Once the projection has caught up, the invoice can only be found through it.
+	// Wait for the causes projection to catch up, so that the query can find the invoice only through that projection.
 	flows := func(p *clitest.Process, generation int) (api.Flow, api.ObservedFlows) {
 		last := clitest.Value[api.Status](p, "status").LastPosition
 		require.Eventually(t, func() bool {

@@ -14,8 +14,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// The broker seals the log while it runs. Both the broker and the database functions find a
-// change.
+// A running broker seals the log (hashes its new events). Verification detects tampering, both through the broker and
+// directly on the database.
 func TestChain(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -112,7 +112,7 @@ func (c *call) peekStream(from, key string, filter client.MessagesFilter) error 
 // headersInLine shows headers as name=value, with the beginning of long values.
 func headersInLine(c api.Content) string {
 	var headers map[string]json.RawMessage
-	_ = json.Unmarshal(c.Headers, &headers) // they are an object, or absent
+	_ = json.Unmarshal(c.Headers, &headers) // the headers are a JSON object or absent, so the error does not matter
 	if len(headers) == 0 {
 		return none
 	}

@@ -24,7 +24,7 @@ type migration struct {
 	To        int64 `json:"to"`
 	Functions bool  `json:"functions"`
 
-	// Only with --dry-run.
+	// This field and the following ones are set only with --dry-run.
 	DryRun   bool            `json:"dryRun,omitempty"`
 	Steps    []migrationStep `json:"steps,omitempty"`
 	Locks    []string        `json:"locks,omitempty"`
@@ -32,7 +32,7 @@ type migration struct {
 	Rights   bool            `json:"rights,omitempty"`
 }
 
-// migrationStep is a migrations.Step.
+// migrationStep is the JSON form of a migrations.Step.
 type migrationStep struct {
 	Name    string           `json:"name"`
 	Changes []string         `json:"changes,omitempty"`

@@ -35,7 +35,8 @@ func TestAnyName(t *testing.T) {
 	exported := broker.Leat("config", "export")
 	require.Contains(t, broker.Exits(exitOK, exported, "config", "plan", "-").Out, "nothing to change")
 
-	// A permission for one of them gives no right on others that look like its pattern.
+	// A permission for a channel with wildcard characters in its name grants nothing on other channels that the name
+	// would match as a pattern.
 	token := func(name string, args ...string) []string {
 		file := filepath.Join(t.TempDir(), name)
 		secret := broker.Leat(append([]string{"user", "create", name, "--token"}, args...)...)

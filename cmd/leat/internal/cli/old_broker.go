@@ -40,19 +40,20 @@ func (c *call) blameOldBroker(err error) error {
 	if !ok {
 		return err
 	}
-	// A broker checks the query of an unknown route, too, and then blames its first parameter.
+	// Detect an unknown route. A broker validates the query string even for such a route, so the error may be about the
+	// first parameter instead.
 	noRoute := p.Code == eventstore.MethodNotAllowed ||
 		p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "There is nothing at ") ||
 		p.Code == eventstore.UnknownField && strings.HasSuffix(p.Detail, "it takes none")
 	if c.refusesDirectScope(p) {
-		status, _ := c.broker.Status(c.ctx()) // the user may not be allowed to read it
+		status, _ := c.broker.Status(c.ctx()) // best effort: the user may not be allowed to read the status
 		return &oldBrokerError{what: "--scope direct", version: status.Version, err: err}
 	}
 	if !noRoute && p.Code != eventstore.UnknownField {
 		return err
 	}
 	if noRoute && slices.Contains(c.args, "") {
-		return err // an empty name leaves the path of a request incomplete, whatever the broker
+		return err // an empty argument makes the URL path invalid for any broker version
 	}
 	old := &oldBrokerError{what: c.invocation(), err: err}
 	if !noRoute && len(p.Errors) > 0 {
@@ -64,7 +65,7 @@ func (c *call) blameOldBroker(err error) error {
 	}
 	status, statusErr := c.broker.Status(c.ctx())
 	if refusal, ok := errors.AsType[*api.Problem](statusErr); ok && refusal.Status == http.StatusForbidden && old.what != "" {
-		return old // the version is hidden, but a current broker would have accepted the request
+		return old // the user may not read the version, but only an old broker rejects this request
 	}
 	if statusErr != nil || !isOlder(status.Version, version) {
 		return err

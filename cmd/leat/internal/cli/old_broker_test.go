@@ -34,7 +34,7 @@ func refusingBroker(t *testing.T, reported string, problem *api.Problem) string 
 	return server.URL
 }
 
-// The problems are those of releases 1.2.0 and 1.3.0.
+// The CLI says that the broker is too old when it gets the error responses of releases 1.2.0 and 1.3.0.
 func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	t.Parallel()
 	unknown := func(field, detail string) *api.Problem {

@@ -99,7 +99,7 @@ func (p printer) say(value any, format string, args ...any) error {
 // table aligns rows of cells.
 type table struct {
 	w     *tabwriter.Writer
-	lacks string // noun for the empty-list note; cleared by the first row
+	lacks string // noun for the "found no …" note on an empty list; cleared by the first row
 }
 
 // list writes the header of a list of items. If no row follows, the user is told that there are none.

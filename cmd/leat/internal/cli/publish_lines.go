@@ -41,7 +41,7 @@ type lineFormat func(line []byte) (message []byte, fault string)
 // total adds up the results of all batches.
 type total struct {
 	published, duplicates, refused int
-	uncopied                       int // see staysOnlyInQueue
+	uncopied                       int // messages neither copied nor stored in a stream, and so possibly unroutable
 	position                       eventstore.Position
 }
 
@@ -123,7 +123,8 @@ func (f *publishFlags) envelope() (lineFormat, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The line breaks of --headers would end the line. In JSON they are only white space.
+	// Replace line breaks from --headers with spaces, because each message must fit on one NDJSON line. The JSON's
+	// meaning stays the same.
 	begin := []byte(strings.NewReplacer("\n", " ", "\r", " ").Replace(string(fields[:len(fields)-1])) + `,"payload":`)
 	const notJSON = "This is not JSON."
 	refused := []byte{0xff}
@@ -193,7 +194,8 @@ func publishBatch(c *call, b batch, partial bool, sum *total) error {
 	return nil
 }
 
-// reword replaces what the broker says about a line with a fault, because it has read the line as a whole message.
+// reword replaces the broker's error for an invalid input line with the CLI's own diagnosis, because the broker parsed
+// the line as a whole message instead of as a payload.
 func (b batch) reword(item *api.ProblemItem, index int) {
 	if item != nil && b.faults[index] != "" {
 		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, b.faults[index]

@@ -59,7 +59,7 @@ func (c *call) typing() bool {
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
-// onTerminal refuses to ask a question without a terminal.
+// onTerminal returns a usage error if stdin is not a terminal, which a confirmation prompt needs.
 func (c *call) onTerminal() error {
 	if !c.typing() {
 		return wrongUsage(c.cmd, "%s asks before it removes anything, which needs a terminal: give --yes", c.cmd.Name())

@@ -13,11 +13,11 @@ import (
 	"leat/api"
 )
 
-// reconcileOutput prints a reconciliation without holding its lists. A table and a field of a list are printed page by page.
-// JSON is one object, so its lists wait in spools.
+// reconcileOutput prints a reconciliation without holding its lists of differences in memory. Table and --field output
+// is printed page by page. JSON output is a single object, so its lists are buffered, spilling to temporary files.
 type reconcileOutput struct {
 	printer
-	ofList bool // the field is in one of the lists
+	ofList bool // --field selects from the list of missing, repeated or late messages
 	begun  bool // the table header has been printed
 	spools [3]spool
 }
@@ -61,7 +61,7 @@ func (o *reconcileOutput) page(page *api.Reconciliation) error {
 	return nil
 }
 
-// rows has columns of fixed widths, because the later pages are not known yet.
+// rows prints one page as table rows. Column widths are fixed, because later pages are not known yet.
 func (o *reconcileOutput) rows(page *api.Reconciliation) error {
 	var text bytes.Buffer
 	row := func(cells ...any) {

@@ -21,7 +21,7 @@ func TestReconcileJoinsPages(t *testing.T) {
 	t.Parallel()
 	const pages, missing = 3, 8000
 	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/v1/status" { // as for a user with limited permissions
+		if r.URL.Path == "/v1/status" { // simulate a user who may not read the status
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(http.StatusForbidden)
 			assert.NoError(t, json.NewEncoder(w).Encode(api.NewProblem(api.Forbidden, "You need the right read.")))
@@ -71,7 +71,8 @@ func TestReconcileJoinsPages(t *testing.T) {
 	require.Contains(t, table, "6 (3 in billing, 1 in q, 1 in q1, 1 in q2)")
 }
 
-// Exit status 0 alone would pass for a complete check.
+// leat reconcile warns about messages that it could not check, because exit status 0 alone would suggest a complete
+// check.
 func TestReconcileWarnsOfWhatItHasNotJudged(t *testing.T) {
 	t.Parallel()
 	for want, result := range map[string]api.Reconciliation{

@@ -30,7 +30,7 @@ type archivedRepublish struct {
 	result  api.Republish
 	target  api.Channel
 	log     archive.Comparison
-	caused  bool // each message names its archived one as its cause
+	caused  bool // each new message records the archived original as its cause
 	count   func(int)
 
 	batch []api.Message
@@ -66,7 +66,7 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 		err = r.flush()
 	}
 	done()
-	if refusal, ok := errors.AsType[*eventstore.Error](err); ok { // as the broker would report it
+	if refusal, ok := errors.AsType[*eventstore.Error](err); ok { // convert the error to the API problem that a broker would return
 		err = api.NewProblem(refusal.Code, strings.TrimSpace(refusal.Field+" "+refusal.Message))
 	}
 	if err != nil && r.next > 0 && !request.DryRun {

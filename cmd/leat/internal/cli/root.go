@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// version is what Main was given.
+// version is the build version passed to Main.
 var version = "dev"
 
 // Main runs the program with the arguments and streams of the process, and returns its exit code.

@@ -132,7 +132,7 @@ func notNegative[T ~int64](value T, err error) (T, error) {
 
 func parseInputBudget(text string) (int64, error) {
 	size, err := literal.Size(text)
-	if err == nil && (size < 32<<20 || size > 1<<40) { // half of the budget must fit the largest message
+	if err == nil && (size < 32<<20 || size > 1<<40) { // at least 32 MiB, so that the largest message fits into half of the budget
 		err = errors.New("must be from 32MiB to 1TiB")
 	}
 	return size, err

@@ -42,7 +42,7 @@ func acceptSpellings(cmd *cobra.Command, args []string) {
 		if translate := translatorOf(cmd, flag, args); translate != nil {
 			flag.Value = &spelled{flag.Value, translate}
 			if flag.DefValue == "0s" || flag.DefValue == "[]" {
-				flag.DefValue = "" // pflag hides these defaults only for its own types
+				flag.DefValue = "" // hide the zero default in --help, as pflag does for its built-in types
 			}
 		}
 	}
@@ -78,7 +78,7 @@ func translatorOf(cmd *cobra.Command, flag *pflag.Flag, args []string) func(stri
 	}
 }
 
-// offset parses an argument.
+// offset parses the positional argument at the given index as a stream offset.
 func (c *call) offset(argument int) (eventstore.Offset, error) {
 	n, err := literal.Int(c.args[argument])
 	if err != nil || n < 0 {

@@ -32,7 +32,7 @@ func readyCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ready",
 		Short: "Check readiness, for example as a container health check",
-		// This check needs no token, and a new container has none yet.
+		// Ignore the token file: the readiness check needs no token, and a new container has none yet.
 		PreRun: func(*cobra.Command, []string) { c.tokens = "" },
 	}
 	timeout := cmd.Flags().Duration("wait", 0, "how long to wait for readiness")

@@ -44,7 +44,7 @@ func (e *escaper) escape(text []byte) []byte {
 	for utf8.FullRune(text) {
 		r, size := utf8.DecodeRune(text)
 		switch text = text[size:]; {
-		case r == '\r': // in JSON it is white space, which cannot be escaped
+		case r == '\r': // a raw CR in JSON is white space between tokens, where an escape is invalid
 			safe = append(safe, ' ')
 		case unicode.IsControl(r) && r != '\n' && r != '\t':
 			safe = fmt.Appendf(safe, `\u%04x`, r)

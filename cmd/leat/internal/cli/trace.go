@@ -91,7 +91,7 @@ func (c *call) completeHistories(family *api.Lineage) error {
 			}
 		}
 	}
-	// A lineage that begins below its origin stays truncated.
+	// The lineage stays marked as truncated if copies are still missing, or if its root is not the original message.
 	family.Truncated = family.Truncated && slices.ContainsFunc(family.Messages, func(m api.LineageMessage) bool {
 		return m.NextCopies != "" || m.Depth == 0 && m.ParentMessageID != 0
 	})
@@ -111,10 +111,11 @@ func (c *call) completeHistory(m *api.LineageMessage) error {
 		return err
 	}
 	for _, e := range history {
-		e.Content, e.Messages, e.Ranges, e.Origins = api.Content{}, nil, nil, nil // a lineage omits these fields too
+		e.Content, e.Messages, e.Ranges, e.Origins = api.Content{}, nil, nil, nil // clear the fields that the events of a lineage response also omit
 		m.Events = append(m.Events, e)
 	}
-	// The lineage's own events stay, because only they include the pauses of the queue.
+	// Merge the fetched events with those of the lineage response instead of replacing them, because only the latter
+	// include queue pauses.
 	slices.SortStableFunc(m.Events, func(a, b api.Event) int { return cmp.Compare(a.Position, b.Position) })
 	m.Events = slices.CompactFunc(m.Events, func(a, b api.Event) bool { return a.Position == b.Position })
 	m.NextEvents = ""
@@ -142,7 +143,7 @@ func familyTable(t *table, family api.Lineage) {
 			t.row(name, e.At, text, where(m, e), orNone(e.Actor), eventReason(e))
 			run = 0
 		}
-		if m.State == "deleted" && m.NextEvents == "" { // the event that deleted the channel does not name the message
+		if m.State == "deleted" && m.NextEvents == "" { // a channel's deletion is not among a message's events, so add a final row for it
 			t.row(name, none, "gone with its channel", m.Channel, none, none)
 		}
 	}

@@ -12,10 +12,11 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// provenFlowMessages is the maximum number of messages in a flow proof. Each lineage costs one request.
+// provenFlowMessages is the maximum number of messages in the proof of a flow (messages connected by causes and
+// copies). Each original message with its copies costs one request.
 const provenFlowMessages = 1000
 
-// writeFlowProof is writeProof for the flow of a message.
+// writeFlowProof prints or saves the proof of a message's flow: the messages connected to it by causes and copies.
 func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string) error {
 	t, err := c.proofTrust(checkpoint)
 	if err != nil {
@@ -36,7 +37,7 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 	proof, err := evidence.ProveFlow(&own, others, func(id eventstore.MessageID, since int64) (*evidence.Proof, error) {
 		proof, err := c.broker.Proof(c.ctx(), id, since)
 		if p, ok := errors.AsType[*api.Problem](err); ok && (p.Code == eventstore.NotFound || p.Code == eventstore.EventsGone) {
-			return nil, nil // no checkpoint covers it, or retention has just dropped it
+			return nil, nil // skip the message: it is not signed yet, or retention has just dropped it
 		}
 		return &proof, err
 	})

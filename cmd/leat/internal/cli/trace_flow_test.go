@@ -75,7 +75,7 @@ func TestFlowAndItsProof(t *testing.T) {
 		require.NoError(t, err)
 		return a.verify(exitDifferent, string(text), "--proof", "-")
 	}
-	bob := clitest.Decode[api.Proof](t, []byte(a.proof(a.bob).Out)) // he shares batches with Ada
+	bob := clitest.Decode[api.Proof](t, []byte(a.proof(a.bob).Out)) // Bob's message shares batch events with Ada's, but is unrelated to it
 	require.Contains(t, forged(func(p *evidence.FlowProof) { p.Proofs = slices.Insert(p.Proofs, 2, &bob) }), "no event connects message "+a.bob)
 	require.Contains(t, forged(func(p *evidence.FlowProof) { p.Proofs = append(p.Proofs, p.Proofs[0]) }), "repeated")
 	require.Contains(t, forged(func(p *evidence.FlowProof) { p.Proofs[1] = nil }), "missing")

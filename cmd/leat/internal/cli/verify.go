@@ -98,8 +98,8 @@ func (v *verification) online(ctx context.Context, k keeper, p printer) error {
 	return verifyViews(ctx, k, p, v.fromCheckpoint, v.limit)
 }
 
-// refuteCheckpoint explains a checkpoint whose root matches no seal. In a log without seals, release 1.2.0 signed the
-// events that retention had kept.
+// refuteCheckpoint returns the error for a signed checkpoint whose root hash matches none of the log's seals (stored
+// hashes). That need not be tampering: in a log without seals, release 1.2.0 signed the events that retention had kept.
 func refuteCheckpoint(ctx context.Context, k keeper, t trust) error {
 	page, err := k.VerifyLog(ctx, "", "")
 	switch {

@@ -71,7 +71,7 @@ func (d direct) Progress(ctx context.Context) (done, total int64, err error) {
 	return status.Rebuild.Done, status.Rebuild.Total, nil
 }
 
-// VerifyLog compares a page of the log with its seals.
+// VerifyLog compares a page of the log with its seals (stored hashes).
 func (d direct) VerifyLog(ctx context.Context, cursor, expect string) (api.ChainPage, error) {
 	store := eventstore.New(d.pool)
 	var (

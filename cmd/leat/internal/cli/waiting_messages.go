@@ -78,7 +78,7 @@ func cancelCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// messageOfQueue parses the second argument.
+// messageOfQueue parses the second positional argument as a message id.
 func (c *call) messageOfQueue() (eventstore.MessageID, error) {
 	id, err := eventstore.ParseMessageID(c.args[1])
 	if err != nil {

@@ -20,7 +20,7 @@ func TestClientIsLight(t *testing.T) {
 	require.Contains(t, modules, module)
 	require.Subset(t, []string{
 		module, "github.com/coder/websocket", "github.com/go-json-experiment/json", "golang.org/x/sync", "golang.org/x/text",
-		"golang.org/x/mod", // verifies proofs
+		"golang.org/x/mod", // the client needs this module to verify proofs
 	}, modules)
 }
 
@@ -44,8 +44,8 @@ func TestDependenciesOfRoles(t *testing.T) {
 	t.Parallel()
 	for file, text := range readSources(t) {
 		switch {
-		case within(file, "api/server"), within(file, "api/pubsub"): // one assembles a broker; the other is an SQL client
-		case within(file, "api/client/inbox"), within(file, "api/client/pgtx"), within(file, "api/client/projection"), within(file, "api/client/internal/driver"): // they use the application's database
+		case within(file, "api/server"), within(file, "api/pubsub"): // exempt: api/server assembles a broker, and api/pubsub is an SQL client
+		case within(file, "api/client/inbox"), within(file, "api/client/pgtx"), within(file, "api/client/projection"), within(file, "api/client/internal/driver"): // exempt: these client packages use the application's own database
 		case within(file, "api"), within(file, "cmd"):
 			assert.Empty(t, usesDatabase.FindString(text), "%s must leave the database to commands and queries", file)
 		case within(file, "queries"):

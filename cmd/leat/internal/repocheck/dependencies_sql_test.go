@@ -17,7 +17,7 @@ var queueTables = []string{"queue_runs", "lanes", "circuits", "unplaced", "views
 
 // sqlExceptions are the permitted violations of the layering rules, as "file identifier".
 var sqlExceptions = []string{
-	// Retention asks what needs the old part of the log.
+	// Retention must ask higher layers whether they still need the old part of the log.
 	"eventstore/compact.go plan_compaction",
 	"eventstore/retention.go checkpoint",
 	"eventstore/retention.go log_base",
@@ -35,7 +35,7 @@ var sqlExceptions = []string{
 	// A configuration declares points in its transaction.
 	"commands/internal/points/points.go declare_point",
 	"commands/internal/points/points.go delete_point",
-	// SQL readers and retention move a point over messages that are not for it.
+	// SQL readers and retention advance a replication point past messages that its filter excludes.
 	"projections/points.sql commit_points",
 }
 

@@ -116,7 +116,7 @@ func listPackages(t *testing.T) (list []goPackage) {
 // folder returns the part of a package path to which the layering rules apply.
 func folder(path string) string {
 	if path == "api/server" {
-		return path // it wires the other folders together
+		return path // api/server is a layer of its own, because it wires the other folders together
 	}
 	if path == "api/internal/servertest" {
 		return "api/server"

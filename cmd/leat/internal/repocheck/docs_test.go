@@ -102,8 +102,8 @@ func TestDocsNameTests(t *testing.T) {
 	named := 0
 	for page, text := range texts {
 		for _, name := range testName.FindAllString(text, -1) {
-			// TestG9… stands for all tests of this name.
-			example := strings.Contains(text, "\nfunc "+name+"(") // the page itself declares it
+			// A page may name tests by a prefix: TestG9… matches every test whose name starts that way.
+			example := strings.Contains(text, "\nfunc "+name+"(") // the test is an example that the page itself defines
 			found := example || tests[name] || slices.ContainsFunc(slices.Collect(maps.Keys(tests)), func(test string) bool { return strings.HasPrefix(test, name) })
 			require.True(t, found, "%s: there is no %s", page, name)
 			named++

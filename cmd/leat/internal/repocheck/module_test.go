@@ -24,7 +24,7 @@ func TestRename(t *testing.T) {
 	const renamed = "example.com/owner/broker"
 	module, dir := modulePath(t), t.TempDir()
 	before := copyRepository(t, dir)
-	// make test POSTGRES=18 would pass the variable on.
+	// Clear POSTGRES, which this make would otherwise inherit from an outer make test POSTGRES=18.
 	clitest.RunIn(t, dir, "make", "rename", "MODULE="+renamed, "POSTGRES=")
 	require.Contains(t, clitest.RunIn(t, dir, "go", "list", "-deps", "-test", "./..."), renamed+"/api/client")
 

@@ -104,7 +104,7 @@ var (
 // check refuses names and labels that the broker does not return.
 func (q query) check(t *testing.T, metrics map[string]*metric) {
 	t.Helper()
-	known := []string{"job", "instance", "le"} // Prometheus adds the first two
+	known := []string{"job", "instance", "le"} // Prometheus adds job and instance when it scrapes
 	names := metricName.FindAllString(q.expression, -1)
 	if !strings.Contains(q.expression, "up{") {
 		require.NotEmpty(t, names, q.name)
@@ -214,9 +214,9 @@ func scrape(t *testing.T, target string) string {
 	log, err := cmd.StderrPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test's context has killed it
+	t.Cleanup(func() { _ = cmd.Wait() }) // the process is killed when the test's context ends
 	address, ready := "", false
-	for lines := bufio.NewScanner(log); lines.Scan(); { // the two lines come in either order
+	for lines := bufio.NewScanner(log); lines.Scan(); { // wait for the "Listening on" and "Server is ready" lines, in either order
 		if _, after, found := strings.Cut(lines.Text(), `msg="Listening on" address=`); found {
 			address = after
 		}

@@ -76,9 +76,10 @@ func (s *sandbox) start(ctx context.Context, database string) (url string, stop 
 	go func() {
 		ended <- server.Run(ctx, server.Config{
 			Listener: listener, Logger: s.Logger.With("database", database), Version: s.Version, Serving: func() { close(serving) },
-			// Each session plans Leat's functions anew, so a short-lived broker is faster with few of them.
+			// Keep the pool small: each database session plans Leat's SQL functions anew, which slows down a
+			// short-lived broker.
 			DatabaseURL: s.databaseURL(database) + "&pool_max_conns=8",
-			Tail:        server.TailNotify, // a WAL tail would decode the changes of all tests
+			Tail:        server.TailNotify, // use NOTIFY: reading the WAL would decode the changes of all tests' databases
 		})
 	}()
 	select {
@@ -106,7 +107,7 @@ func (b broker) configure(ctx context.Context, file []byte) error {
 	}
 	// The broker reports the faults of an invalid file, with their lines.
 	if c, invalid := httpapi.ParseConfiguration(file); invalid == nil && (c.Users != nil || c.Mirrors != nil || c.Relays != nil) {
-		c.Users, c.Mirrors, c.Relays = nil, nil, map[string]api.RelaySpec{} // a file without any section is refused
+		c.Users, c.Mirrors, c.Relays = nil, nil, map[string]api.RelaySpec{} // keep Relays non-nil, because a file without any section is rejected
 		for _, vhost := range c.VHosts {
 			clear(vhost.Permissions) // permissions refer to the removed users
 		}

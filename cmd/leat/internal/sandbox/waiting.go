@@ -61,7 +61,8 @@ func unfinished(messages []api.StoredMessage, fifo bool) (open []api.StoredMessa
 	return open
 }
 
-// wait waits for a flow, and skips the backoffs of all queues meanwhile.
+// wait waits until a message's flow (the messages connected by causes and copies) has finished. Meanwhile, it skips the
+// retry backoffs of all queues.
 func (b broker) wait(ctx context.Context, id domain.MessageID, timeout time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -88,7 +89,8 @@ func (b broker) skip(ctx context.Context, selected func(*api.StoredMessage) bool
 	if err != nil {
 		return 0, err
 	}
-	// Listing comes first, so that the delayed effects of these messages are not skipped by chance too.
+	// List all delayed messages before making any due. Otherwise, delayed messages that their handlers publish might be
+	// made due too, depending on timing.
 	var delayed []api.StoredMessage
 	for i := range channels {
 		if c := &channels[i]; c.Counts != nil && c.Counts.Delayed > 0 {

@@ -79,7 +79,8 @@ func TestEraseInAnOvertakenArchive(t *testing.T) {
 	require.Contains(t, output, "Only receipts confirm")
 	verifyRestored(t, restored)
 
-	// Only the receipt confirms the file.
+	// Only the signed erasure receipt vouches for the rewritten archive file, so tampering with the receipt must be
+	// detected.
 	manifest := filepath.Join(dir, "manifest.json")
 	text, err := os.ReadFile(manifest)
 	require.NoError(t, err)

@@ -150,7 +150,7 @@ func TestArchiveDamaged(t *testing.T) {
 	require.Contains(t, broker.Exits(exitFailed, "", "log", "--archive", dir).Errs, m.Files[0].Name)
 	require.Contains(t, broker.Leat("log", "--archive", dir, "--from", m.Files[1].From.String()), "4712")
 
-	// The log still has its events.
+	// The log still has the damaged file's events, so archiving again repairs it.
 	broker.Leat("archive", "--to", dir)
 	require.Contains(t, broker.Leat("log", "--archive", dir), "4711")
 	require.Contains(t, command(t.Context(), "", "verify", "--archive", dir).Out, "the archive matches its seals")

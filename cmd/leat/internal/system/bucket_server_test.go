@@ -96,13 +96,13 @@ func startSeaweedFS(t *testing.T) (address string) {
 			}
 			args, address = append(args, fmt.Sprintf("-%s%s=%d", part, flag, port)), "127.0.0.1:"+strconv.Itoa(port)
 			socket := fmt.Sprintf("/tmp/seaweedfs-%s-grpc-%d.sock", part, port)
-			t.Cleanup(func() { _ = os.Remove(socket) }) // the server makes one for each gRPC port
+			t.Cleanup(func() { _ = os.Remove(socket) }) // SeaweedFS leaves a Unix socket for each gRPC port
 		}
 	}
 	cmd := exec.CommandContext(t.Context(), weed, args...)
 	cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir, "AWS_ACCESS_KEY_ID=" + s3Key, "AWS_SECRET_ACCESS_KEY=" + s3Secret, "AWS_EC2_METADATA_DISABLED=true"}
 	require.NoError(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test has killed it
+	t.Cleanup(func() { _ = cmd.Wait() }) // the process is killed when the test's context ends
 	return address
 }
 

@@ -123,7 +123,8 @@ func bucketFaults(t *testing.T, p prefix, broker *process) {
 	require.Positive(t, cuts.Load())
 }
 
-// A run that adds a file and rewrites another is killed after its first write, the next one after its second, and so on.
+// bucketKills repeatedly kills an archiving process that adds one file and rewrites another: after its first write,
+// then after its second, and so on.
 func bucketKills(t *testing.T, p prefix, broker *process) {
 	broker.Leat("archive", "--to", p.url)
 	for n, finished := int64(1), false; !finished; n++ {
@@ -150,7 +151,7 @@ func bucketKills(t *testing.T, p prefix, broker *process) {
 			require.Greater(t, n, int64(8), "the run was to write more")
 			finished = true
 		}
-		// To the next run, the lease seems a minute old.
+		// Make the killed writer's lease on the archive look a minute old to the next process.
 		p.inject(func(w http.ResponseWriter, r *http.Request, pass http.Handler) {
 			response := recorded(r, pass)
 			maps.Copy(w.Header(), response.Header())
@@ -165,7 +166,8 @@ func bucketKills(t *testing.T, p prefix, broker *process) {
 	requireWhole(t, p, broker)
 }
 
-// A writer freezes just before a write. It keeps others out while it renews its lease, and does no harm after that.
+// bucketWriters freezes an archive writer just before a write. Other writers are locked out while it renews its lease,
+// and it cannot damage the archive once the lease has expired.
 func bucketWriters(t *testing.T, p prefix, broker *process) {
 	broker.Leat("archive", "--to", p.url)
 	for round, before := range []string{"the claim", "a file", "the manifest"} {
@@ -194,7 +196,7 @@ func bucketWriters(t *testing.T, p prefix, broker *process) {
 		if round == 0 {
 			require.Contains(t, broker.Exits(exitFailed, "", "archive", "--to", p.url).Errs, "is being written by another")
 		}
-		require.Eventually(t, func() bool { // a renewal may be on its way
+		require.Eventually(t, func() bool { // retry, because an in-flight lease renewal may undo the forced expiry
 			p.expireLease()
 			return command(t.Context(), "", broker.Args("archive", "--to", p.url)...).Code == exitOK
 		}, timeout, time.Millisecond)
@@ -263,7 +265,7 @@ func continuousArchive(t *testing.T, p prefix) {
 
 	broker.Leat("channel", "declare", "orders")
 	broker.Leat("publish", "orders", `{"name": "Ada"}`, "--key", "c1")
-	await("the first files", func(a *api.Archive) bool { // zero lag is not enough: it ignores messages beyond the settled position
+	await("the first files", func(a *api.Archive) bool { // zero lag is not enough: it ignores events after a still uncommitted one
 		return complete(a) && strings.Contains(command(t.Context(), "", "log", "--archive", p.url).Out, "Ada")
 	})
 
@@ -308,7 +310,7 @@ func continuousArchive(t *testing.T, p prefix) {
 	}
 	require.Contains(t, command(t.Context(), "", "verify", "--archive", p.url).Out, "the archive matches its seals")
 
-	// Without new events, the brokers have no reason for another run.
+	// Without new events, the archive has no lag, and no further archiving is due.
 	require.Eventually(t, func() bool {
 		state, err := queries.New(pool).Archive(t.Context())
 		return err == nil && !state.Due && state.Lag == 0

@@ -56,7 +56,7 @@ func TestEraseEverywhere(t *testing.T) {
 	before, checkpoint := g.SQL(lastPositionSQL), fileWith(t, g.Leat("log", "checkpoint"))
 	use.run("pg_dump", "--no-owner", "--file", backup, database)
 	_, cached := g.raw("GET /ds/draft", "")
-	g.publish("jobs", wholeMessage) // not sealed yet
+	g.publish("jobs", wholeMessage) // this message is not yet covered by the log's hash chain
 	require.Contains(t, g.responses(), marker)
 
 	require.Contains(t, g.erase(), "The log has an archive")
@@ -87,7 +87,7 @@ func TestEraseEverywhere(t *testing.T) {
 	require.Equal(t, 204, retried)
 	requireClean(t, "the database after retries", use.dump(database))
 
-	// The backup has the data, until the archive's erasures are repeated.
+	// Restoring the backup brings the erased data back, until the erasures recorded in the archive are reapplied.
 	g.Stop(syscall.SIGTERM)
 	revived := dbtest.URL(dbtest.NewEmpty(t))
 	use.run("psql", "--quiet", "--set", "ON_ERROR_STOP=1", "--file", backup, revived)
@@ -138,8 +138,8 @@ func TestEraseEverywhereAfterRetention(t *testing.T) {
 	g.requireProofs(dir, checkpoint)
 }
 
-// Like TestEraseEverywhere, in closed partitions, where an erasure reads only the events that the key index and
-// partition summaries point to.
+// Like TestEraseEverywhere, but in closed (old, no longer appended to) log partitions, where an erasure reads only the
+// events that the routing key index and partition summaries point to.
 func TestEraseEverywhereInClosedPartitions(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

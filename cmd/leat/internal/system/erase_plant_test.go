@@ -47,7 +47,8 @@ func requireClean(t *testing.T, what, text string) {
 	require.Empty(t, found, what)
 }
 
-// gardener plants the marker. Each message has the routing key @key or the header customer 4711, or is in byID.
+// gardener writes test data that contains the marker, the string that erasure must remove. Each message has the routing
+// key @key or the header customer 4711, or is listed in byID.
 type gardener struct {
 	*clitest.Process
 	byID []string
@@ -89,7 +90,7 @@ func (g *gardener) raw(route, body string, headers ...string) (int, http.Header)
 
 const wholeMessage = `{"payload":"@payload","routingKey":"@key","headers":{"who":"@header"},"dedupId":"@dedup","contentType":"application/json; n=@type"}`
 
-// queues plants copies, failures, dead letters, circuits and a transaction.
+// queues puts the marker (the string to erase) into copies, failures, dead letters, circuits and a transaction.
 func (g *gardener) queues() {
 	g.send("PUT /v1/channels/graveyard", `{}`)
 	g.send("PUT /v1/channels/jobs", `{"policy":{"deadLetterTo":"graveyard","retry":{"baseDelay":"1ms","maxDelay":"1ms"}}}`)
@@ -104,7 +105,7 @@ func (g *gardener) queues() {
 	g.nack("jobs", "discard")
 	g.nack("ordered", "deadLetter")
 	g.nack("graveyard", "retry")
-	g.send("PUT /v1/channels/turns", `{"policy":{"keyConcurrency":1}}`) // its deliveries record the routing key
+	g.send("PUT /v1/channels/turns", `{"policy":{"keyConcurrency":1}}`) // with keyConcurrency, delivery events also record the routing key
 	g.publish("turns", wholeMessage)
 	g.nack("turns", "discard")
 	g.send("POST /v1/transactions", `{"publish":[{"channel":"ordered","messages":[`+wholeMessage+`]},{"channel":"ledger","messages":[`+wholeMessage+`]}]}`)
@@ -114,7 +115,8 @@ func (g *gardener) queues() {
 		"Content-Type", "application/cloudevents+json")
 }
 
-// streams plants the failures of points, and versions from before a stream was versioned.
+// streams puts the marker (the string to erase) into failure reports of replication points, and into key versions from
+// before a stream was versioned.
 func (g *gardener) streams() {
 	g.send("PUT /v1/channels/parked", `{}`)
 	g.send("PUT /v1/channels/history", `{"kind":"stream"}`)
@@ -159,7 +161,7 @@ func (g *gardener) await(query string) {
 	require.Eventually(g.T, func() bool { return g.SQL(query) != "" }, timeout, 50*time.Millisecond, query)
 }
 
-// byAMQP plants all properties, further routing keys, and x-death.
+// byAMQP puts the marker (the string to erase) into all AMQP properties, additional routing keys, and x-death.
 func (g *gardener) byAMQP() {
 	address, _ := g.AwaitLine("clients of RabbitMQ are welcome")["address"].(string)
 	conn, err := rabbit.Dial("amqp://guest:guest@" + address)
@@ -183,7 +185,8 @@ func (g *gardener) byAMQP() {
 	g.await(`select 1 from leat.queue_messages where channel = 'second'`)
 }
 
-// byDurableStreams plants a producer, a Stream-Seq, and forks that begin within the message.
+// byDurableStreams puts the marker (the string to erase) into a Durable Streams producer id, a Stream-Seq header, and
+// stream forks that begin in the middle of a message.
 func (g *gardener) byDurableStreams() {
 	const contentType, text = "Content-Type", "text/plain"
 	_, created := g.raw("PUT /ds/chat", "", contentType, text)
@@ -198,7 +201,8 @@ func (g *gardener) byDurableStreams() {
 		where c.name = 'chat' and e.kind = 'message.published'`))
 }
 
-// bySchedules plants schedules in a configuration, in declarations and in a snapshot. One has run, and has no key.
+// bySchedules puts the marker (the string to erase) into schedules in a configuration, in declarations and in a
+// snapshot. One schedule has already fired, and has no routing key.
 func (g *gardener) bySchedules() {
 	g.send("PUT /v1/channels/reminders", `{}`)
 	apply := func(schedules string) {

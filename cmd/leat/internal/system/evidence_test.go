@@ -159,7 +159,8 @@ func TestVerifyArchive(t *testing.T) {
 	offline(t, exitOK, "verify", "--key", key, "--proof", fileWith(t, restored.Leat("trace", "2", "--proof")))
 }
 
-// The seals of earlier releases prove their archives, and the tree continues them.
+// After an upgrade, archives of earlier releases still verify against those releases' seals (log hashes), and the
+// Merkle tree continues from those seals.
 func TestUpgradeAndVerifyArchive(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, program string) {

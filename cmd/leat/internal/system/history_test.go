@@ -37,7 +37,7 @@ var (
 
 const (
 	historyBatch   = 1000 // orders per request
-	historyFlow    = 20   // messages per flow
+	historyFlow    = 20   // messages per chain of causes
 	historySamples = 5    // sample points per region of the log, two batches apart, so that some are far from a view snapshot
 	historyPeriod  = 2_000_000
 	historyRow     = "%-40s %-8s %10s %12s %12s  %s\n"
@@ -52,7 +52,7 @@ type longLog struct {
 	pool     *pgxpool.Pool
 	broker   *process
 	batch    int
-	moments  [][historySamples]moment // by region of the log
+	moments  [][historySamples]moment // sample points for the queries, by region of the log
 }
 
 // moment is a point of the log at which a batch of orders waited.
@@ -182,7 +182,7 @@ func (l *longLog) fill(events int) {
 		})
 	}
 	require.NoError(l, producers.Wait())
-	l.pool.Reset() // its sessions must not count as the broker's
+	l.pool.Reset() // close the test's own sessions, so that they are not measured as the broker's
 }
 
 // writeBatch publishes orders of 100 bytes with keys of their own, and then their invoices, and acks as many orders.

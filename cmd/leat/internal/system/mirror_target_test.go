@@ -58,7 +58,8 @@ func (m *mirroring) declare(flags ...string) {
 	m.Leat(append([]string{"mirror", "declare", "copy", "--stream", "s", "--to", m.target}, flags...)...)
 }
 
-// suspend stops the mirror, and waits until its worker has ended: by then, the broker has started a later one.
+// suspend stops the mirror and waits until its worker has exited. To detect that, it redeclares the mirror with a bad
+// target and waits for the replacement worker to fail.
 func (m *mirroring) suspend() {
 	m.Leat("mirror", "stop", "copy")
 	m.Leat("mirror", "declare", "copy", "--log", "--to", strings.Replace(m.target, "://", "://user:LEAT_MIRROR_UNSET@", 1))
@@ -127,7 +128,7 @@ func TestNATSTargetLosesMessages(t *testing.T) {
 		require.NoError(t, stream.Purge(t.Context()))
 	}
 	purge()
-	m.sql(`update leat.mirror_checkpoints set next = next - 2, ends[1] = ends[1] - 2`) // as after a crash of the broker
+	m.sql(`update leat.mirror_checkpoints set next = next - 2, ends[1] = ends[1] - 2`) // rewind the mirror's saved progress, as after a broker crash
 	m.publish(1)
 	m.declare()
 	require.Equal(t, numbers(5, 6), copies(), "copies that are gone are not repeated")
@@ -154,11 +155,11 @@ func TestNATSTargetHasOtherMessages(t *testing.T) {
 	defer conn.Close()
 	stream, err := js.Stream(t.Context(), "COPY")
 	require.NoError(t, err)
-	publish := func(n int64) { // in one batch
+	publish := func(n int64) { // publishes n messages in one batch
 		m.sql(`select leat.publish_batch('s', array_agg(convert_to(i::text, 'UTF8') order by i)) from generate_series($1::bigint, $2) i`, m.end, m.end+n-1)
 		m.end += n
 	}
-	mark := func(header nats.Header) { // without a header, the message is gone at once
+	mark := func(header nats.Header) { // writes three unrelated messages; with a nil header, deletes them again
 		for range 3 {
 			ack, err := js.PublishMsg(t.Context(), &nats.Msg{Subject: "COPY.other", Header: header})
 			if require.NoError(t, err); header == nil {
@@ -190,13 +191,14 @@ func TestNATSTargetHasOtherMessages(t *testing.T) {
 	m.Stop(syscall.SIGTERM)
 	mark(marker)
 	publish(2)
-	m.sql(`update leat.mirrors set next = next + 2`) // as if NATS had lost two copies, and given their numbers to markers
+	m.sql(`update leat.mirrors set next = next + 2`) // simulate NATS losing two mirrored messages and reusing their sequence numbers
 	m.sql(`update leat.mirror_checkpoints set next = next + 2, ends[1] = ends[1] + 2`)
 	m.Process = serveProcess(t, "--database-url", m.database, "--projections=false")
 	publish(1)
 	require.Equal(t, numbers(0, int(m.end)), copies(), "markers do not hide a lost tail")
 
-	// A stranger writes as soon as a batch begins. NATS rejects the rest of that batch, so the order holds.
+	// Another publisher writes to the NATS stream as soon as the mirror starts a batch. NATS rejects the rest of that
+	// batch, so order is preserved.
 	stranger, err := conn.Subscribe("COPY", func(*nats.Msg) { _ = conn.PublishMsg(&nats.Msg{Subject: "COPY.other", Header: marker}) })
 	require.NoError(t, err)
 	require.NoError(t, stranger.AutoUnsubscribe(3))
@@ -204,7 +206,8 @@ func TestNATSTargetHasOtherMessages(t *testing.T) {
 	publish(1500)
 	require.Equal(t, numbers(0, int(m.end)), copies())
 
-	// A replicated stream accepts the copies after a displaced one. Here the broker has stopped before it could see that.
+	// If another publisher takes a mirrored message's sequence number, a replicated NATS stream still accepts the
+	// messages after it. Simulate a broker that stopped before it noticed the gap.
 	m.Stop(syscall.SIGTERM)
 	last, err := stream.GetLastMsgForSubject(t.Context(), "COPY")
 	require.NoError(t, err)
@@ -294,7 +297,7 @@ func TestKafkaTargetLosesMessages(t *testing.T) {
 	}
 
 	m.Stop(syscall.SIGTERM)
-	m.sql(`update leat.mirror_checkpoints set ends[2] = ends[2] + 5`) // as if that partition had been truncated
+	m.sql(`update leat.mirror_checkpoints set ends[2] = ends[2] + 5`) // simulate the truncation of a Kafka partition
 	m.Process = serveProcess(t, "--database-url", m.database)
 	m.fails("lost confirmed messages")
 	kafka.remove()
@@ -328,7 +331,7 @@ func TestKafkaLimitsBatches(t *testing.T) {
 	require.True(t, rejected.Load())
 }
 
-// Points and mirrors report what retention has taken from them.
+// Replication points and mirrors report the messages that retention dropped before they were read.
 func TestLostToRetention(t *testing.T) {
 	t.Parallel()
 	kafka, m := startKafka(t, 1)

@@ -176,7 +176,7 @@ func (t *torture) hang(server *pgserver.Server) {
 		_ = syscall.Kill(number, syscall.SIGSTOP) // a session may have ended
 	}
 	postmaster, _, _ := strings.Cut(string(file), "\n")
-	stop(postmaster) // first, so that it starts no further process
+	stop(postmaster) // suspend the postmaster first, so that it forks no more processes
 	for _, pid := range left(data) {
 		stop(pid)
 	}

@@ -77,7 +77,8 @@ func (s *subscriber) end(t *testing.T) error {
 	return <-s.ended
 }
 
-// Readers that had lost messages learn of a recovery under a running broker, and all others continue.
+// The database is recovered to an earlier state while the broker runs. Subscribers that had read messages which are now
+// lost get an error, and all others continue.
 func TestRecoveryUnderRunningBroker(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "restore_command": "false"})
@@ -161,7 +162,7 @@ func TestRestoredFromSnapshot(t *testing.T) {
 	require.Equal(t, []int64{1}, began(`select`))
 }
 
-// Commands that walk the log cross the positions that the restore of an old backup skips.
+// Commands that scan the log cope with the huge gap in positions that restoring an old backup leaves.
 func TestSkippedPositions(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)

@@ -176,8 +176,8 @@ func saveManifest(t *testing.T, dir string, m archive.Manifest) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), text, 0o600))
 }
 
-// With open transactions, a seal may not cover the previous seal's event, so the archive of a busy broker lacks several
-// seals.
+// Open transactions can keep a seal (a hash over a range of the log) from covering the event that records the previous
+// seal. The archive of a busy broker then lacks several seal events, and must still restore.
 func TestRestoreWithLaggingSeals(t *testing.T) {
 	t.Parallel()
 	pool, url := dbtest.NewURL(t)
@@ -200,7 +200,7 @@ func TestRestoreWithLaggingSeals(t *testing.T) {
 	require.Len(t, m.Files[0].SealEnds, 1)
 	restoreArchive(t, dir)
 
-	m.Files[0].SealEnds = nil // as earlier releases wrote it
+	m.Files[0].SealEnds = nil // simulate a manifest of an earlier release, which lacks this field
 	saveManifest(t, dir, m)
 	restored, _ := restoreArchive(t, dir)
 	verifyRestored(t, restored, "--expect", m.Files[0].Digest.String())
@@ -213,7 +213,7 @@ func dropBeginning(t *testing.T, serve func(args ...string) *process) *process {
 	p.Sendf("PUT /v1/channels/jobs", `{"policy":{"maxDeliveries":7}}`)
 	p.Sendf("PUT /v1/channels/prices", `{"kind":"stream"}`)
 	p.Sendf("PUT /v1/streams/prices/points/board", `{"from":"earliest"}`)
-	p.SQL(`update leat.home set database = 1`) // the next start begins an epoch
+	p.SQL(`update leat.home set database = 1`) // fake a restored database, so that the next start begins a new stream epoch
 	p.Stop(syscall.SIGTERM)
 	p = serve("--projections=false")
 	p.SQL(`select setval('leat.position_seq', last_value + 8388608) from leat.position_seq`)

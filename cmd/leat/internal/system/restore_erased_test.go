@@ -40,7 +40,7 @@ func TestErasureLeavesTheEndOfARestore(t *testing.T) {
 	m, err := archive.Open(dir)
 	require.NoError(t, err)
 	require.NotContains(t, m.Files[0].Transactions, erasure+")")
-	m.Files[0].Transactions = fmt.Sprintf("{[%s,%s)}", edited, erasure) // as 1.2.0 wrote it
+	m.Files[0].Transactions = fmt.Sprintf("{[%s,%s)}", edited, erasure) // like release 1.2.0, record everything up to the erasure as one transaction
 	manifest, err := json.Marshal(m)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), manifest, 0o600))

@@ -18,7 +18,7 @@ func TestRestoreKeptEvents(t *testing.T) {
 	before, after := t.TempDir(), t.TempDir()
 	broker.Leat("channel", "declare", "jobs")
 	broker.Sendf("PUT /v1/channels/ledger", `{"kind":"stream"}`)
-	for _, name := range []string{"Ada", "Bob"} { // the origins are in deleted channels of one name
+	for _, name := range []string{"Ada", "Bob"} { // publish through two successive exchanges of the same name, deleting each
 		broker.SQL(`select leat_core.declare_channel('in', 'exchange', 'fanout', '{}', 'test')`)
 		broker.SQL(`select leat.declare_link('in', target) from unnest('{jobs,ledger}'::text[]) target`)
 		broker.SQL(`select leat.publish_batch('in', array['1', '"` + name + `"']::bytea[], '{k,` + name + `}')`)

@@ -188,7 +188,7 @@ func TestRestoredFromDump(t *testing.T) {
 		use.run("pg_restore", "--no-owner", "--exit-on-error", "--dbname", to, early)
 		p := serveProcess(t, "--database-url", to)
 		now := restored(t, p, known)
-		p.Exits(exitOK, strings.Repeat("{\"payload\":3}\n", 10), "publish", "flow", "--ndjson") // other messages than the 5 lost ones
+		p.Exits(exitOK, strings.Repeat("{\"payload\":3}\n", 10), "publish", "flow", "--ndjson") // new messages reuse the offsets of the 5 that the restore lost
 		for _, from := range []string{"11", "15"} {
 			problem := changed(t, second(page(t, p, known.epoch, from)))
 			require.Equal(t, &api.StreamPosition{Epoch: now, Offset: 10}, problem.Resume)
@@ -238,7 +238,7 @@ func restored(t *testing.T, p *process, known past) eventstore.Position {
 	return now
 }
 
-// whole compares the queue tables and the chain with the log.
+// whole verifies the queue tables and the hash chain against the log.
 func whole(t *testing.T, p *process) {
 	t.Helper()
 	p.Leat("verify")

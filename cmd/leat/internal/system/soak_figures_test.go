@@ -45,7 +45,7 @@ func (f soakFigures) requireLike(t *testing.T, early soakFigures) {
 	assert.LessOrEqual(t, f.disk/early.disk, 1.2, "disk")
 }
 
-// measure returns after one period.
+// measure samples the running soak test for one period, and returns the results.
 func (s *soak) measure() (f soakFigures) {
 	const mib = 1 << 20
 	began, handled := time.Now(), s.done()

@@ -103,7 +103,8 @@ func newSoak(t *testing.T, period time.Duration) *soak {
 	require.NoError(t, err)
 	t.Cleanup(s.pool.Close)
 
-	// A partition fills in about 10 s. The broker keeps three ready, and checks them at the same interval.
+	// Size log partitions to fill in about 10 s. The broker creates three in advance, and checks for more at the same
+	// interval.
 	size := 20 * *soakRate
 	dbtest.Partitions(t, s.pool, size)
 	clitest.InDatabase(t, s.postgres.URL(), fmt.Sprintf(
@@ -158,7 +159,8 @@ func (s *soak) publish(ctx context.Context, channel string) {
 	}
 }
 
-// stall adds a message each second to a key that never moves, so that retention has to keep a part of every partition.
+// stall publishes one message per second to a routing key that is never consumed, so that retention has to keep a part
+// of every log partition.
 func (s *soak) stall(ctx context.Context) {
 	for ; ctx.Err() == nil; pauseFor(ctx, time.Second) {
 		batch := client.Batch{Messages: []api.Message{soakMessage(stalledKey, time.Now(), acked)}}

@@ -73,7 +73,7 @@ func TestStopIsBounded(t *testing.T) {
 	began := time.Now()
 	require.Equal(t, exitOK, p.Stop(syscall.SIGTERM))
 	require.Less(t, time.Since(began), 20*time.Second)
-	cancel() // the consumer would reconnect
+	cancel() // stop the consumer, which would otherwise keep reconnecting
 	for range calls {
 		t.Log("a call ended:", <-ended)
 	}

@@ -31,20 +31,20 @@ type publication struct {
 type outcome int
 
 const (
-	outcomeUnclear outcome = iota // it may be stored, or not
+	outcomeUnclear outcome = iota // the message may or may not have been stored
 	outcomeStored
-	outcomeRefused // it is certainly not stored
+	outcomeRefused // the message was definitely not stored
 )
 
 // responses records what the brokers told their clients.
 type responses struct {
 	mu       *sync.Mutex
-	sent     map[string]*publication // by payload
+	sent     map[string]*publication // published messages, by payload
 	receipts map[string]bool         // receipts that consumers received
 	byAMQP   map[[2]string]int       // deliveries by queue and payload, because AMQP shows no receipts
 	fates    map[string]fate         // confirmed settlements, by receipt
 	stream   map[int64]string        // payloads by offset, as the log has them
-	erased   map[int64]*publication  // by id
+	erased   map[int64]*publication  // erased messages, by message id
 }
 
 func newResponses() responses {

@@ -85,7 +85,7 @@ func TestTorture(t *testing.T) {
 				h := newTorture(t, seed, randomServer(t, seed))
 				h.run(h.breakThings)
 			})
-			if passed && *tortureTime > 0 { // in short runs, TestG2F28Promotions covers this
+			if passed && *tortureTime > 0 { // in short runs, TestG2F28Promotions covers standby promotions
 				t.Run("promotions", func(t *testing.T) { torturePromotions(t, seed, 2) })
 			}
 		}) {
@@ -130,7 +130,7 @@ func newTorture(t *testing.T, seed uint64, servers ...*pgserver.Server) *torture
 	return h
 }
 
-// run is the whole round, with these faults.
+// run executes one round of the torture test: it starts the load, calls faults, and checks the results.
 func (t *torture) run(faults func()) {
 	t.Helper()
 	publishing, stopPublishing := context.WithCancel(t.Context())
@@ -161,7 +161,7 @@ func (t *torture) run(faults func()) {
 	t.drained()
 	tail.finish()
 	group.finish()
-	t.drained() // check that nothing has arrived since
+	t.drained() // check that no message has arrived since the queues were first drained
 	log.finish()
 	stopReading()
 	readers.Wait()

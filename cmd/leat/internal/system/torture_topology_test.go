@@ -30,7 +30,7 @@ type churn struct {
 // scratchQueue is what clients were told about a queue whose declaration was confirmed.
 type scratchQueue struct {
 	name    string
-	filled  bool // a message was confirmed and not returned
+	filled  bool // a publish to the queue was confirmed, and not returned as unroutable
 	deleted bool
 }
 
@@ -107,7 +107,7 @@ func (c *churn) use(name string, r *rand.Rand) {
 	if race {
 		deleting.Go(func() { q.deleted = c.deleteIfEmpty(name, c.random(name)) })
 	}
-	_ = c.session(r, func(ch *rabbit.Channel) error { // after an error, nothing was promised
+	_ = c.session(r, func(ch *rabbit.Channel) error { // ignore errors: an unconfirmed publish guarantees nothing to check
 		returns := ch.NotifyReturn(make(chan rabbit.Return, 1))
 		if err := ch.Confirm(false); err != nil {
 			return err

@@ -63,7 +63,7 @@ func (r releasedBroker) cli(args ...string) string {
 type releaseData struct {
 	inFlight  api.Delivery
 	duplicate []byte            // response to dedupMessage
-	responses map[string][]byte // by path
+	responses map[string][]byte // the old release's HTTP responses, by URL path
 	digest    string            // digest of the seal chain, as an auditor recorded it
 	archive   string
 }

@@ -78,7 +78,7 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 			old.cli("archive", "--to", dir)
 		}
 		verify(early, late)
-		if erases { // one message is in the archive alone, and the other one among the kept events
+		if erases { // erase one message that only the archive has, and one that retention has kept
 			old.cli("erase", "--key", "gone-ada", "--archive", early, "--yes")
 			old.cli("erase", "--key", "ndjson-ada", "--yes")
 			for range 2 {
@@ -87,7 +87,8 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 				old.cli("archive", "--to", late)
 			}
 			verify(early)
-			// Release 1.2.0 has left no digest of what remains of a kept batch.
+			// Expect an inconclusive verification for release 1.2.0. When it erased part of a batch that retention had
+			// kept, it stored no digest of the rest.
 			code := map[bool]int{false: exitOK, true: exitNothing}[path.Base(t.Name()) == "1.2.0"]
 			offline(t, code, append([]string{"verify", "--archive", late}, auditor...)...)
 		}
@@ -112,7 +113,8 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 		broker.Leat("archive", "--to", late)
 		verify(early, late)
 		broker.Leat(append([]string{"verify", "--chain"}, auditor...)...)
-		// The restore drops the old seals, starting at a message that was erased only in the archive.
+		// The restored log must still verify, although the restore drops the old seals (log hashes), starting at a
+		// message that was erased only in the archive.
 		if restored, _ = restoreArchive(t, early); signs {
 			verifyRestored(t, restored, auditor...)
 		}

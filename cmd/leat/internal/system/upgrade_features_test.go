@@ -13,7 +13,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// The tests of this file store what only later releases have.
+// The tests in this file upgrade the data of features that the earliest releases lack.
 
 func TestUpgradeKeepsErasures(t *testing.T) {
 	t.Parallel()
@@ -24,7 +24,7 @@ func TestUpgradeKeepsErasures(t *testing.T) {
 		old.Publishf("people", `{"payload":"Ada","routingKey":"a"},{"payload":"Bob","routingKey":"b"},{"payload":"Cy","routingKey":"c"}`)
 		old.cli("archive", "--to", dir)
 		if status, _ := old.Try("POST /v1/erase", `{"routingKey":"a"}`); status == http.StatusNotFound {
-			return // not available in schema format 1
+			return // releases with schema format 1 do not support erasure
 		}
 		old.cli("archive", "--to", dir)
 		digest := clitest.Decode[chainResult](t, []byte(old.cli("verify", "--chain", "-o", "json"))).Digest
@@ -55,7 +55,7 @@ func TestUpgradeKeepsVersionsHostsAndCompactedEvents(t *testing.T) {
 		url, dir := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir()
 		old := serveRelease(t, program, "--database-url", url, "--projections=false")
 		if old.SQL(`select to_regclass('leat.stream_keys')`) == "" {
-			return // not available in schema formats 1 and 2
+			return // releases with schema format 1 or 2 lack the features under test
 		}
 		old.Stop(syscall.SIGTERM)
 		old = serveRelease(t, program, "--database-url", url, "--projections=false", "--amqp", "127.0.0.1:0")

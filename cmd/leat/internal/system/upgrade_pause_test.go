@@ -111,7 +111,7 @@ func fillBacklog(t *testing.T, url string, messages int) {
 type upgradeLoad struct {
 	broker    atomic.Pointer[client.Client]
 	confirmed atomic.Int64
-	rounds    [upgradeWorkers]atomic.Int64 // per worker: completed rounds that included an ack
+	rounds    [upgradeWorkers]atomic.Int64 // per worker: completed publish-and-poll cycles that included an ack
 	pauses    [upgradeWorkers]time.Duration
 }
 
@@ -123,7 +123,7 @@ func (l *upgradeLoad) use(t *testing.T, url string) {
 	l.broker.Store(broker)
 }
 
-// await lets each worker complete some more rounds.
+// await waits until each worker has completed some more publish-poll-ack cycles.
 func (l *upgradeLoad) await(t *testing.T) {
 	t.Helper()
 	for i := range l.rounds {
@@ -132,7 +132,7 @@ func (l *upgradeLoad) await(t *testing.T) {
 	}
 }
 
-// work ends only between rounds, so that no publish has an unknown outcome.
+// work repeats publish-poll-ack cycles. It stops only between cycles, so that no publish has an unknown outcome.
 func (l *upgradeLoad) work(until context.Context, worker int) {
 	for n, last := 0, time.Now(); until.Err() == nil; n++ {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(until), timeout)

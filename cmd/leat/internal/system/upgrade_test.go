@@ -31,7 +31,7 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		data.checkState(serveProcess(t, "--database-url", restored), "epoch")
 
 		broker := serveProcess(t, "--data", folder)
-		if unlogged { // the crash may have lost deliveries
+		if unlogged { // this release's deliveries were not durable, so the crash may have lost some
 			require.Equal(t, "t", broker.SQL(`select last_value > 65536 from leat.position_seq`), "their receipts are not issued again")
 			if hasHome {
 				require.Equal(t, "t", broker.SQL(`select unrecorded >= `+last+` from leat.home`), "their messages count as redelivered")
@@ -68,7 +68,7 @@ func TestUpgradeDatabase(t *testing.T) {
 		before := old.SQL(schemaLinesSQL)
 		planned := command(t.Context(), "", "migrate", "--dry-run", "--database-url", url)
 		require.Equal(t, exitOK, planned.Code, planned.Errs)
-		if strings.Contains(planned.Out, "would go from") { // otherwise the release has the current schema
+		if strings.Contains(planned.Out, "would go from") { // no migration is planned if the old release already has the current schema
 			require.Regexp(t, `(?s)\.sql\n.*tables would be locked.* leat\.events`, planned.Out)
 		}
 		refused := filepath.Join(t.TempDir(), "refused.yml")
@@ -123,7 +123,7 @@ func killUpgrade(t *testing.T, url string) {
 	require.Eventually(t, func() bool {
 		return upgrade.Ended() || clitest.InDatabase(t, url, `select 1 from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'`) != ""
 	}, timeout, 100*time.Millisecond)
-	if upgrade.Ended() { // the release has the current schema
+	if upgrade.Ended() { // nothing to migrate: the old release already has the current schema
 		require.Equal(t, exitOK, upgrade.Wait())
 	} else {
 		upgrade.Stop(syscall.SIGKILL)
@@ -131,8 +131,8 @@ func killUpgrade(t *testing.T, url string) {
 	clitest.InDatabase(t, url, `drop function stall cascade`)
 }
 
-// requireRefusedAtOnce stands in for the commands that wait behind an upgrade's locks. They run before their broker can
-// notice the new schema.
+// requireRefusedAtOnce requires the database itself to reject a publish from an old broker's session. This simulates
+// commands that were blocked by an upgrade's locks, and so run before their broker can notice the new schema.
 func requireRefusedAtOnce(t *testing.T, url, application string) {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), url+"&application_name="+application)

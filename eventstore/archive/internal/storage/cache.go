@@ -40,7 +40,8 @@ func NewCache(s Store) Cache { return Cache{s, &copies{}} }
 // With returns a Cache with another context that shares the downloaded files.
 func (c Cache) With(ctx context.Context) Store { return Cache{c.Store.With(ctx), c.copies} }
 
-// Open returns a file with its true size.
+// Open opens a file, and downloads it first if it is in a bucket and not cached. The result has the file's actual size,
+// even if size differs.
 func (c Cache) Open(name string, size int64) (File, error) {
 	if !c.Leased() {
 		return c.Store.Open(name, size)

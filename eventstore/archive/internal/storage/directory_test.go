@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Of a writer on another host of an NFS volume, only the lock on the file is visible.
+// On NFS, a writer on another host is visible only by its lock on the lock file, not by its lock on the directory.
 func TestSharedDirectory(t *testing.T) {
 	t.Parallel()
 	d := directory(filepath.Join(t.TempDir(), "archive"))

@@ -58,11 +58,11 @@ func regionOf(response *http.Response) string {
 	if !slices.Contains(refusals, response.StatusCode) {
 		return ""
 	}
-	body, _ := io.ReadAll(io.LimitReader(response.Body, 1<<20)) // the S3 library reports a truncated body
+	body, _ := io.ReadAll(io.LimitReader(response.Body, 1<<20)) // ignore read errors: the S3 library reports a truncated body itself
 	_ = response.Body.Close()
 	response.Body = io.NopCloser(bytes.NewReader(body))
 	var refusal struct{ Region string }
-	_ = xml.Unmarshal(body, &refusal) // the response to HEAD has no body
+	_ = xml.Unmarshal(body, &refusal) // parsing may fail, because the response to HEAD has no body
 	return cmp.Or(response.Header.Get("X-Amz-Bucket-Region"), refusal.Region)
 }
 

@@ -18,7 +18,7 @@ import (
 type amazon struct {
 	region   string
 	refusal  int      // the status for a request that is signed for another region
-	requests []string // the host, path, signing region and body of each
+	requests []string // the host, path, signing region and body of each request received
 }
 
 func (a *amazon) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -45,7 +45,7 @@ func TestHostsAndRegions(t *testing.T) {
 	for name, c := range map[string]struct {
 		variables, profile string
 		refusal            int
-		first, then        string // host and path; first is set if the first request goes to the wrong region
+		first, then        string // expected requests; first is set only if one goes to the wrong region before that
 	}{
 		"a region":        {variables: "AWS_REGION=eu-west-1", then: "logs.s3.eu-west-1.amazonaws.com/ eu-west-1"},
 		"a future region": {variables: "AWS_REGION=xx-south-9", then: "logs.s3.xx-south-9.amazonaws.com/ xx-south-9"},

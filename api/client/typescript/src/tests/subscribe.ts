@@ -20,7 +20,7 @@ test('a point keeps the place', async () => {
   const got: number[] = []
   for await (const { payload } of leat.subscribe<number>('prices', options)) {
     if (payload === 1500) {
-      break // this message was not handled
+      break // leaving the loop does not count the current message as handled
     }
     got.push(payload)
   }

@@ -45,7 +45,7 @@ test('the kit drains, skips, waits and asserts', async (t) => {
   broker.start(() => Promise.reject(new Error('crashed')))
   broker.start((signal) => sleep(3_600_000, null, { signal }))
   await assert.rejects(broker.close(), /crashed/)
-  await broker.close() // the aborted sleep is no failure
+  await broker.close() // a worker that rejects because close aborted it is not a failure
 
   broker.timeout = 1
   broker.start(() => new Promise(() => {}))

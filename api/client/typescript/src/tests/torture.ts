@@ -6,7 +6,7 @@ import { broker, Cutter, quiet, until } from './broker.js'
 // the broker is killed.
 test('broken connections lose nothing and double nothing', async () => {
   const direct = quiet()
-  await direct.declare('torn', { policy: { lease: '2s', maxDeliveries: 0, retry: { maxDelay: '1s' } } }) // a disconnect counts an attempt
+  await direct.declare('torn', { policy: { lease: '2s', maxDeliveries: 0, retry: { maxDelay: '1s' } } }) // unlimited deliveries, since each disconnect uses one
   await direct.declare('torn.stream', { kind: 'stream' })
   const cutter = await new Cutter().start()
   cutter.bytes = () => Math.round(10 ** (2 + 4 * Math.random()))
@@ -40,7 +40,8 @@ test('broken connections lose nothing and double nothing', async () => {
   const stopCutting = () => {
     cutter.bytes = () => Number.POSITIVE_INFINITY
   }
-  // After the downtime, the backoff leaves a publisher only a few attempts within its minute.
+  // Stop cutting connections 15 s after the broker's outage: by then, a publisher's backoff leaves it only a few
+  // attempts before its one-minute timeout.
   const deadline = killed.then(() => setTimeout(stopCutting, 15_000))
   await publish(2000)
   clearTimeout(await deadline)
