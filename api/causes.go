@@ -38,7 +38,8 @@ const (
 	FlowPending  = "pending"
 )
 
-// FlowStep is a message that its queue, or a replication point of its stream, has not finished.
+// FlowStep is an unfinished message in a flow, the set of messages connected by causes and copies. Its queue, or a
+// replication point of its stream, has not yet processed it successfully.
 type FlowStep struct {
 	MessageID domain.MessageID `json:"messageId"`
 	Channel   string           `json:"channel"`

@@ -6,8 +6,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// KeyCircuit is the circuit of a routing key of a FIFO queue, while it is not closed. New
-// messages of the key go to the dead letters.
+// KeyCircuit describes a tripped circuit breaker of one routing key in a FIFO queue. Until it closes, new messages with
+// that key are dead-lettered.
 type KeyCircuit struct {
 	Channel    string             `json:"channel"`
 	RoutingKey string             `json:"routingKey"`

@@ -27,8 +27,9 @@ func NewContent(payload []byte, contentType string, headers json.RawMessage) Con
 // once, so that they still fit into a WebSocket frame.
 const maxInBothFields = 1 << 20
 
-// ResponseContent is NewContent for a message in a response. JSON of up to 1 MiB with white space around it, such as the last
-// line break of a file, is in both fields: PayloadBase64 has the exact bytes, and Payload the value, in one line.
+// ResponseContent encodes a message's payload and headers for a response. Unlike NewContent, it sets both payload
+// fields for JSON of up to 1 MiB with surrounding white space, such as a trailing newline: PayloadBase64 has the exact
+// bytes, and Payload the compacted value.
 func ResponseContent(payload []byte, contentType string, headers json.RawMessage) Content {
 	c := NewContent(payload, contentType, headers)
 	if c.Payload != nil || len(payload) > maxInBothFields || len(bytes.TrimSpace(payload)) == len(payload) || !IsJSON(contentType) {
@@ -48,7 +49,7 @@ func IsJSON(contentType string) bool { return wire.IsJSON(contentType) }
 // Marshal returns the JSON of a type of this package. Payloads keep their bytes.
 func Marshal(v any) ([]byte, error) { return Append(nil, v) }
 
-// Append is Marshal that appends to b.
+// Append appends the JSON encoding of v, a type of this package, to b. Payloads are preserved byte for byte.
 func Append(b []byte, v any) ([]byte, error) { return wire.Append(b, v) }
 
 func mustAppend(b []byte, v any) []byte { return wire.MustAppend(b, v) }

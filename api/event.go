@@ -21,7 +21,7 @@ type History struct {
 	Lineage         *Lineage         `json:"lineage,omitempty" doc:"the family of the message; only on the first page"`
 }
 
-// Lineage is a family of messages: a published message, its copies and corrections, and theirs.
+// Lineage is a published message and all copies and corrections derived from it, directly or indirectly.
 type Lineage struct {
 	MessageID       domain.MessageID `json:"messageId"`
 	OriginMessageID domain.MessageID `json:"originMessageId"`

@@ -174,16 +174,16 @@ type HandoverFrame struct {
 	Offset *domain.Offset `json:"offset,omitempty" doc:"offset to commit first"`
 }
 
-// WorkingFrame comes from a push consumer before it calls a handler, and has no response. If the connection
-// breaks, the messages in handlers count a failed attempt.
+// WorkingFrame is sent by a push consumer before it calls a handler, and gets no response. If the connection breaks,
+// the broker counts a failed attempt for each message that was being handled.
 type WorkingFrame struct {
 	Type     string   `json:"type" enum:"working"`
 	Started  []string `json:"started,omitempty" nullable:"false" doc:"receipts of messages that a handler has from now on"`
 	Finished []string `json:"finished,omitempty" nullable:"false" doc:"receipts of messages whose handler has returned; a settlement says the same"`
 }
 
-// FlowFrame comes from a push consumer, and has no response. It pauses deliveries while the consumer has no free handler.
-// From the first one on, the broker also sends RevokedFrames.
+// FlowFrame is sent by a push consumer to pause deliveries while it has no free handler, and to resume them. It gets no
+// response. Sending one also opts the consumer in to receiving RevokedFrames.
 type FlowFrame struct {
 	Type   string `json:"type" enum:"flow"`
 	Paused bool   `json:"paused" doc:"true: the broker delivers no more messages, apart from those on their way; false: it resumes"`

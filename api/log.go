@@ -97,7 +97,8 @@ type LogPartition struct {
 	Pins     []LogPin        `json:"pins" nullable:"false" doc:"what needs this or an earlier partition; messages, unplaced, stream and dedup keep only their own events"`
 }
 
-// LogPin is something that keeps retention from dropping the log from a position on.
+// LogPin is a reason, such as messages still in a queue, why retention must keep log events at or after a given
+// position.
 type LogPin struct {
 	What     string          `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"`
 	Channel  string          `json:"channel,omitempty"`
@@ -126,7 +127,7 @@ type LogTransactions struct {
 	Spans [][2]domain.Position `json:"spans" nullable:"false" doc:"first and last positions of transactions whose events have different times; neighbours are merged, so that there are at most 1,000"`
 }
 
-// LogOf makes the JSON type of the log's state.
+// LogOf converts the state of the log to its API representation.
 func LogOf(state domain.LogState, seal *Seal) Log {
 	log := Log{Begin: state.Begin, Seal: seal, Partitions: make([]LogPartition, len(state.Partitions))}
 	for i, p := range state.Partitions {

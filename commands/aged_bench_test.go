@@ -18,7 +18,7 @@ func BenchmarkAgedLog(b *testing.B) {
 	servers := []*bench{newBench(b), newBench(b)}
 	dbtest.Age(b, servers[1].pool, 1000)
 	for _, x := range servers {
-		_, err := x.pool.Exec(ctx, `vacuum analyze`) // autovacuum would have done that over the years, and not during the run
+		_, err := x.pool.Exec(ctx, `vacuum analyze`) // do the work of autovacuum now, so that it does not run during the benchmark
 		require.NoError(b, err)
 	}
 	for _, mode := range []string{commands.Standard, commands.FIFO} {

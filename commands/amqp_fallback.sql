@@ -1,8 +1,8 @@
--- AMQP clients name a dead-letter or alternate exchange that need not exist yet. This connects a new
--- channel to its fallback, and to the channels that were waiting for it. It is part of the declaration
--- and runs under the topology lock, so no message finds both ends without their connection.
+-- AMQP clients may name a dead-letter or alternate exchange (a fallback) that does not exist yet. This function
+-- connects a new channel to its own fallback, and to the channels that named it as theirs. It runs within the
+-- declaration, under the topology lock, so no message is routed while both channels exist but are not yet connected.
 create function leat_core.connect_fallbacks(channel leat.channels, actor text) returns void
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$ -- inherits the planner settings and search path of its caller
 declare
     pair record;
 begin

@@ -24,9 +24,9 @@ func (b Broker) Use(ctx context.Context, name string) (release func()) {
 	return sync.OnceFunc(func() { b.tracker.Add(name, -1) })
 }
 
-// Touch marks a queue or stream as in use for the given duration. A channel with DeleteAfter is deleted that long after
-// its last use, or up to a quarter of that later. Consumers, polls, DeclareChannel and publishes to a stream need no
-// Touch.
+// Touch marks a queue or stream as in use for the given duration, which postpones its automatic deletion. A channel is
+// deleted between 1 and 1.25 times its DeleteAfter after its last use. Consumers, polls, DeclareChannel and publishes
+// to a stream count as uses without Touch.
 func (b Broker) Touch(ctx context.Context, name string, lasts time.Duration) error {
 	ch, err := b.env.Channels.Find(ctx, b.env.Pool, name)
 	if err != nil {

@@ -7,8 +7,8 @@ language sql immutable as $$
     select interval '2 s'
 $$;
 
--- Marks channels as in use for the interval lasts. It adds a quarter of delete_after, so that frequent uses rarely need
--- a write.
+-- Marks channels as in use for the given interval from now, plus a quarter of their idle timeout (delete_after). With
+-- that margin, frequent uses rarely need a write.
 create function leat_core.record_use(channel_ids integer[], lasts interval) returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -55,8 +55,8 @@ language sql as $$
         and broker.served_at >= greatest(clock_timestamp() - leat_core.outage_after(), pg_postmaster_start_time())
 $$;
 
--- Reports whether a broker has failed to renew its row, while another one has served without
--- interruption for eventstore.BrokerLife.
+-- Reports whether a broker counts as dead: its heartbeat in leat.brokers has expired, although another broker has been
+-- serving without interruption for 15 seconds (eventstore.BrokerLife).
 create function leat_core.broker_is_dead(broker text) returns boolean
 language plpgsql set search_path = '' as $$
 begin
@@ -68,8 +68,8 @@ begin
 end
 $$;
 
--- Reports whether a channel has been idle for span since last_use. After an outage of any broker, clients get the whole
--- span again to reconnect, up to a minute.
+-- Reports whether a channel has been idle for the given interval since last_use. After an outage of any broker, clients
+-- get a grace period to reconnect: that same interval, but at most a minute.
 create function leat_core.idle_for(last_use timestamptz, span interval) returns boolean
 language plpgsql set search_path = '' as $$
 declare
@@ -188,7 +188,8 @@ begin
         return true;
     end if;
     used := leat_core.last_use(channel);
-    -- Messages that expired before the queue did are dead-lettered first, however far behind the sweep is.
+    -- An idle queue still counts as in use until the sweeper, however far behind, has dead-lettered the messages that
+    -- expired before the queue did.
     return not leat_core.idle_for(used, span) or channel.dead_letter_expired and exists (
         select from leat.queue_runs r
         where r.expires_at is not null and r.state <= $DELAYED and r.expires_at <= least(used + span, clock_timestamp()) and r.channel_id = channel.id);

@@ -20,11 +20,11 @@ type CancelRequest struct {
 	RoutingKey string // must not be empty
 }
 
-// Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. Messages in
-// flight and dead letters stay. It waits for open transactions that hold the key as long as a publish does, and then
-// the error is busy.
+// Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. It leaves
+// in-flight messages and dead letters alone. If another transaction has locked the key, Cancel waits with the same
+// timeout as a publish, and then fails with the error code busy.
 func (b Broker) Cancel(ctx context.Context, req CancelRequest) (int64, error) {
-	if _, err := b.checkCancel(ctx, req); err != nil { // validate before Transact, whose error would refer to a part of a transaction
+	if _, err := b.checkCancel(ctx, req); err != nil { // validate here, so that errors refer to this request and not to a Transaction
 		return 0, err
 	}
 	result, err := b.Transact(ctx, Transaction{Cancel: []CancelRequest{req}})
@@ -59,7 +59,7 @@ func cancelAndWrite(
 	for {
 		attempt := tx
 		if len(t.Cancel) > 0 && len(t.Publish) > 0 {
-			if attempt, err = tx.Begin(ctx); err != nil { // a savepoint, which ends with the transaction
+			if attempt, err = tx.Begin(ctx); err != nil { // a savepoint; the outer commit releases it
 				return result, stmt.NotExecuted(err)
 			}
 		}

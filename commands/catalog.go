@@ -115,13 +115,15 @@ func (b Broker) DeclareChannel(ctx context.Context, actor string, spec ChannelSp
 	return b.Declarations.DeclareChannel(ctx, actor, spec)
 }
 
-// AlterChannel changes settings of a channel's policy. Messages that are delayed or in flight keep their times.
+// AlterChannel changes settings of a channel's policy. Delayed messages keep their due times, and in-flight messages
+// their lease deadlines.
 func (b Broker) AlterChannel(ctx context.Context, actor, name string, patch PolicyPatch) (Channel, error) {
 	return b.Declarations.AlterChannel(ctx, actor, name, patch)
 }
 
-// DeleteChannel deletes a channel and its links. The log keeps the channel's history. Without force it refuses a channel
-// that holds messages as channel_not_empty, and one that takes the dead letters of a queue as channel_in_use.
+// DeleteChannel deletes a channel and its links. The log keeps the channel's history. Unless force is true, it fails
+// with channel_not_empty if the channel holds messages, and with channel_in_use if a queue sends its dead letters
+// there.
 func (b Broker) DeleteChannel(ctx context.Context, actor, name string, force bool) error {
 	return b.Declarations.DeleteChannel(ctx, actor, name, force)
 }
@@ -145,9 +147,9 @@ func (b Broker) DeleteLink(ctx context.Context, actor string, id eventstore.Link
 	return b.Declarations.DeleteLink(ctx, actor, id)
 }
 
-// Together makes all changes of f in one transaction. Until it ends, nobody else declares or deletes
-// channels, links and relays. A change that is refused undoes only itself: f decides whether the
-// others stay. If f returns an error, nothing has happened.
+// Together runs f in one transaction, during which nobody else can declare or delete channels, links or relays. A
+// rejected change rolls back only itself, so f can decide whether to keep the others. If f returns an error, all
+// changes are rolled back.
 func (b Broker) Together(ctx context.Context, f func(tx pgx.Tx, d Declarations) error) error {
 	return catalog.Together(ctx, b.Declarations, f)
 }

@@ -80,7 +80,7 @@ end
 $$;
 
 create function leat_core.lock_topology() returns void
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$ -- inherits the planner settings and search path of its caller
 begin
     perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
     -- A transaction whose snapshot predates the last topology change could miss a link cycle or a deleted channel. This

@@ -34,8 +34,9 @@ begin
                 raise exception 'Channel % exists with % %, not %. A channel keeps its %: choose another name, or delete it first.',
                     wanted.name, setting.key, setting.have, setting.wanted, setting.key using errcode = 'LE004', column = setting.key;
             end if;
-            -- catalog.conflictOf builds the client's error message from the detail, which has durations in seconds and
-            -- channels by name.
+            -- The error detail is a JSON array of the channel name, the current value and the requested value. It gives
+            -- durations in seconds and channels by name. catalog.conflictOf turns it into the error message for the
+            -- client.
             raise exception 'Channel % exists with % %, not %.', wanted.name, setting.key, setting.have, setting.wanted
                 using errcode = 'LE004', column = setting.key, detail = to_jsonb(wanted.name) || (
                     select jsonb_agg(case
@@ -121,9 +122,9 @@ begin
 end
 $$;
 
--- Counts the messages of a queue or stream. With dead, dead letters count too.
+-- Counts the messages in a queue or stream, including dead letters if the parameter dead is true.
 create function leat_core.held_messages(channel leat.channels, dead boolean) returns bigint
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$ -- inherits the planner settings and search path of its caller
 begin
     if channel.kind <> 'queue' then
         return coalesce((
@@ -152,7 +153,7 @@ $$;
 -- Waits for uncommitted publishes into a channel, and blocks new ones. A publish locks only the channel that it names,
 -- so this also locks all upstream channels. The caller holds the topology lock.
 create function leat_core.exclude_publishes(channel integer) returns void
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$ -- inherits the planner settings and search path of its caller
 begin
     perform pg_advisory_xact_lock(leat_core.lock_class('channel'), w.channel_id)
     from (select w.channel_id from leat_core.walk_links(channel, true) w order by 1) w;

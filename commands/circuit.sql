@@ -1,10 +1,9 @@
--- Opens or closes the circuit of a routing key by hand. The new state is open or closed. changed is
--- false if the circuit was in this state already.
+-- Manually sets the circuit of a routing key to the given state, open or closed. The output column changed is false if
+-- it was already in that state.
 --
--- When a circuit opens, the waiting messages of the key become dead letters, and messages counts
--- them. When it closes with recover, the dead letters of the key return to the queue. remaining
--- counts the dead letters that the key has after the closing. Newer messages overtake them. The
--- closing waits at most 2 seconds for open publishes.
+-- Opening dead-letters the waiting messages of the key. Closing returns its dead letters to the queue if recover is
+-- true. The column messages counts the messages moved. The column remaining counts the dead letters left after closing,
+-- which newer messages will overtake. Closing waits at most 2 seconds for uncommitted publishes.
 create function leat_core.set_circuit(queue text, routing_key text, state text, recover boolean, actor text,
     out changed boolean, out messages bigint, out remaining bigint)
 language plpgsql

@@ -367,7 +367,7 @@ func TestG5Threshold(t *testing.T) {
 	b.verify()
 }
 
-// sorted moves the line with this beginning to the front.
+// sorted moves one line to the front: the earliest that starts with the given character.
 func sorted(lines []string, first string) []string {
 	for i, line := range lines {
 		if line[:1] == first {

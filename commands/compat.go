@@ -55,9 +55,9 @@ func (b *Broker) ResumeReplay(ctx context.Context, req ResumeRequest) (eventstor
 	return b.ResumeRepublish(ctx, req)
 }
 
-// Wake reports that these queues may have deliverable messages. No channels means any queue.
+// Wake signals that the given queues may have deliverable messages. Without arguments, it applies to all queues.
 //
-// Deprecated: Use Heard of Config.Notifier.
+// Deprecated: Use Config.Notifier.Heard.
 func (b *Broker) Wake(channels ...eventstore.ChannelID) {
 	if len(channels) == 0 {
 		channels = []eventstore.ChannelID{eventstore.AnyChannel}

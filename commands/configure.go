@@ -13,8 +13,8 @@ import (
 // ConfigureRequest says what to do with a configuration. Fields: go doc commands/internal/configure Request.
 type ConfigureRequest = configure.Request
 
-// Configure plans or applies a configuration. Applying is atomic. If req.Once skips a file because a later one has
-// superseded it, the result named instead holds the catalog with that later configuration.
+// Configure plans a configuration, or applies it atomically. With req.Once, a file that a later one has superseded is
+// skipped. The second result is then the catalog with that later configuration.
 func (b Broker) Configure(ctx context.Context, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {
 	return configure.Run(ctx, b.Declarations, req)
 }
@@ -24,8 +24,8 @@ func (b Broker) ConfigureTx(ctx context.Context, tx pgx.Tx, req ConfigureRequest
 	return configure.Run(ctx, catalog.InTx(b.Declarations, tx), req)
 }
 
-// Amend applies the partial configuration that edit derives from the current one, without recording it as an applied file.
-// Of the request it uses Reader, Actor and Force.
+// Amend calls edit with the current configuration, and applies the partial configuration that it returns. The change is
+// not recorded as an applied configuration file. Amend uses only req.Reader, req.Actor and req.Force.
 func (b Broker) Amend(ctx context.Context, req ConfigureRequest, edit func(spec.Configuration) (spec.Configuration, error)) error {
 	return configure.Amend(ctx, b.Declarations, req, edit)
 }

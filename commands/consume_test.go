@@ -32,7 +32,7 @@ func next(t testing.TB, c *commands.Consumer) []commands.Delivery {
 	return got
 }
 
-// nothing expects no message, although the queue has some.
+// nothing asserts that the consumer receives no message, even though its queue has some.
 func nothing(t testing.TB, c *commands.Consumer) {
 	t.Helper()
 	got, err := c.Next(ctx, 100*time.Millisecond)
@@ -172,7 +172,7 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 		acking.Go(func() { _, _ = c.Next(ctx, 2*timeout) }) // long enough that a wrongly delayed ack times out first
 		require.Eventually(t, func() bool { inNext, _ := state(); return inNext }, timeout, time.Millisecond)
 		if test.lingers {
-			ack(held[:1]) // not delayed, because the consumer still holds another message
+			ack(held[:1]) // this ack is not deferred, because the consumer still holds another message
 			acking.Go(func() { ack(held[1:]) })
 			require.Eventually(t, func() bool { _, lingers := state(); return lingers }, timeout, time.Millisecond)
 			require.Equal(t, "in_flight:1", b.states(queue))

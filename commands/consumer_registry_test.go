@@ -22,7 +22,7 @@ import (
 // listed starts a broker that registers in leat.brokers, where other brokers can see it.
 func listed(t *testing.T, pool *pgxpool.Pool) broker {
 	t.Helper()
-	periodic(t) // brokers learn of each other's consumers through a task
+	periodic(t) // brokers learn of each other's consumers through a periodic background task
 	n := eventstore.NewNotifier(eventstore.NotifierConfig{URL: dbtest.URL(pool), Logger: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -58,7 +58,7 @@ func (b broker) remain(names ...string) {
 		return texts(b.t.(*testing.T), b.pool, `select name from leat.channels where deleted_at is null order by name`)
 	}
 	require.Eventually(b.t, func() bool {
-		age(b.t.(*testing.T), b.pool, "brokers.resumed_at") // a stall on a busy machine counts as an outage, which delays deletion
+		age(b.t.(*testing.T), b.pool, "brokers.resumed_at") // backdate: on a busy machine, a stall counts as an outage and delays deletion
 		return len(left()) <= len(names)
 	}, timeout, 10*time.Millisecond)
 	require.ElementsMatch(b.t, names, left())

@@ -41,15 +41,16 @@ type CorrectResult struct {
 	Position     eventstore.Position // upper bound on the positions of the command's events
 }
 
-// Correct publishes a corrected version of a dead letter, and removes the dead letter from its queue, in one transaction.
-// The correction is a new message with a payload of its own, so it is its own origin. The log keeps both messages, and their
-// lineage joins them.
+// Correct publishes a corrected version of a dead letter, and removes the dead letter from its queue, in one
+// transaction. The correction is a new message with its own payload, not a copy. The log keeps both messages, and their
+// lineage connects them.
 //
-// The producers and the limit of the channel apply, as for a publish. In the dead letter's own queue, the correction does not
-// follow the links again, and it passes the open circuit of its key. In another channel it follows the links.
+// The target channel's allowed producers and size limit apply, as for any publish. In the dead letter's own queue, the
+// correction is not routed along the links again, and it bypasses its key's open circuit. In any other channel, it is
+// routed as usual.
 //
-// The error is MessageNotDead if the queue has no such dead letter, so a repeated call publishes nothing. It is Unroutable if
-// no link of an exchange takes the correction.
+// The error is MessageNotDead if the queue has no such dead letter, so a repeated call publishes nothing. It is
+// Unroutable if the target is an exchange and none of its links matches.
 func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult, error) {
 	leave, err := b.env.Enter()
 	if err != nil {

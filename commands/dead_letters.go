@@ -287,12 +287,12 @@ func (w *deadLetterJob) fail(id int64, code eventstore.Code, message string) {
 	w.result.Failed = append(w.result.Failed, FailedMessage{ID: eventstore.MessageID(id), Code: code, Message: message})
 }
 
-// deadFilterSQL is a leat.dead_filter of the parameters from $2 on.
+// deadFilterSQL is an SQL expression that builds a leat.dead_filter value from the query parameters $2 to $9.
 const deadFilterSQL = `row($2::text, $3::text, $4::text, $5::text, $6::timestamptz, $7::timestamptz,
     nullif(int8multirange(int8range($8::bigint, null)) * int8multirange(int8range(null, $9::bigint, '[]')), '{(,)}'))::leat.dead_filter`
 
-// args are the parameters of deadFilterSQL. Messages that died at start or later are left
-// out.
+// args returns the query parameters for deadFilterSQL. They exclude messages that were dead-lettered at or after the
+// given start time.
 func (f *DeadLettersFilter) args(start time.Time) []any {
 	if f == nil {
 		f = &DeadLettersFilter{}

@@ -45,8 +45,8 @@ select exists (
     where r.expires_at is not null and r.state <= ` + stmt.Delayed + ` and r.expires_at <= now() and r.channel_id = $1)
     and exists (select from leat.channels c where c.id = $1 and (c.dead_letter_expired or $2))`
 
-// Expiring reports whether a queue has expired messages that no sweep has dead-lettered yet. With dropped, it also
-// counts those that the sweep will drop.
+// Expiring reports whether a queue has expired messages that the background sweeper has yet to dead-letter. If the
+// parameter dropped is true, expired messages that will be dropped instead count too.
 func (b Broker) Expiring(ctx context.Context, queue eventstore.ChannelID, dropped bool) (expiring bool, err error) {
 	err = stmt.QueryRow(ctx, b.env.Pool, expiringSQL, []any{queue, dropped}, &expiring)
 	return expiring, err

@@ -21,7 +21,8 @@ func (b broker) atCommit(statements string) {
 	require.NoError(b.t, err)
 }
 
-// waysToDeliver are the transactions in which the broker delivers. Each publishes a message to q, and returns its delivery.
+// waysToDeliver has a function for each kind of transaction in which the broker delivers messages. Each function
+// publishes a message to the queue "q", and returns its delivery.
 var waysToDeliver = map[string]func(b broker, queue commands.Channel) commands.Delivery{
 	"claim of its own": func(b broker, _ commands.Channel) commands.Delivery {
 		b.publishTexts("q", "k", "1")
@@ -41,7 +42,8 @@ var waysToDeliver = map[string]func(b broker, queue commands.Channel) commands.D
 	},
 }
 
-// G2: a delivery commits as a publish does, and a slow commit does not use up its lease.
+// G2: a delivery commits synchronously, like a publish, and time spent in a slow commit does not count against its
+// lease.
 func TestG2DeliveriesWaitForTheirCommit(t *testing.T) {
 	t.Parallel()
 	for name, deliver := range waysToDeliver {

@@ -48,8 +48,8 @@ type EraseRequest struct {
 	// Archived lists the messages that an archive search found for the same request. They are erased or counted with
 	// the others.
 	Archived []ArchivedMessage
-	// FindArchived searches the archive in a dry run that has no Archived. If it is nil, the dry run covers only the
-	// log.
+	// FindArchived is called to search the archive if a dry run leaves the Archived field unset. If FindArchived is
+	// nil, such a dry run covers only the log.
 	FindArchived func(ctx context.Context) (found []ArchivedMessage, truncated bool, err error)
 }
 
@@ -76,7 +76,7 @@ type Remains struct {
 type Remnant struct {
 	Kind   string // seal, schedule, declaration, mirror, relay, statistics, archive or backup
 	Name   string // name of the schedule, mirror etc.; for a log seal (integrity hash), the retained field
-	Detail string // what is there, and what to do about it
+	Detail string // describes the remaining data, and what to do about it
 }
 
 const findErasableSQL = `-- commands.findErasable
@@ -96,14 +96,14 @@ const (
 	minErasePage    = 50 // with fewer messages, the fixed cost of a transaction dominates
 )
 
-// Erase removes messages for good: their payloads, headers, routing keys and whatever else the log and
-// the read models repeat of them, in all queues and streams that have copies. The events of the messages
-// stay, and a message.erased event names the user that erased them. Messages that are published after the
-// call stay. Without IDs, the error is Busy if an open transaction that began before holds the log back
-// for 5 seconds.
+// Erase permanently removes the contents of messages: their payloads, headers, routing keys, and any other data from
+// them in the log and the read models. This covers their copies in all queues and streams. Their events stay in the
+// log, and a message.erased event records who erased them. Messages published after the call are not affected. Unless
+// the request selects by IDs, Erase first waits for earlier writes to the log to finish, and fails with Busy if one is
+// still uncommitted after 5 seconds.
 //
-// Many messages take several transactions, each of which holds up publishers for a fraction of a second.
-// After an error, call Erase again.
+// A large erasure takes several transactions, each of which blocks publishers for a fraction of a second. After an
+// error, call Erase again.
 func (b Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 	leave, err := b.env.Enter()
 	if err != nil {
@@ -174,7 +174,7 @@ func (j *eraseJob) begin(ctx context.Context) error {
 	for _, id := range j.scope { // select by name as well as ID, because logged configurations use channel names
 		j.selection.Channels = append(j.selection.Channels, subjectName(id), j.Channel)
 	}
-	if j.IDs == nil { // wait for open transactions, or a message could commit behind the search
+	if j.IDs == nil { // wait for open transactions, or the search could miss messages that commit late
 		if _, err := eventstore.New(j.env.Pool).Settle(ctx, j.done.End, time.Time{}, eventstore.SettlePatience); err != nil {
 			return err
 		}
@@ -226,7 +226,8 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 	return searched, nil
 }
 
-// eraseFound erases the messages found so far, with their corrections and forked parts. A dry run only counts them.
+// eraseFound erases the messages found so far, along with their corrected versions and any partial copies made by
+// forking a stream. A dry run only counts them.
 func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 	s, err := j.survey(ctx, j.origins, last)
 	if err != nil {
@@ -288,7 +289,7 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 // them.
 func nextPageSize(size, n int, held time.Duration) int {
 	fitting := int(int64(n) * int64(eraseLockTarget) / max(int64(held), 1))
-	if held <= eraseLockTarget { // a partial page is a poor basis for the estimate
+	if held <= eraseLockTarget { // fast enough: never shrink, as a partial page gives a poor estimate
 		return min(max(size, min(fitting, 4*n)), eraseBatch)
 	}
 	return max(min(size, fitting), minErasePage)

@@ -1,16 +1,16 @@
 -- Finds the messages to erase, and the other events that contain data from them.
 
--- Finds published messages to erase. A copy stands for its origin.
+-- Finds the published messages to erase, and returns their IDs in origins. Selecting a copy selects its original.
 --
--- With ids, these messages are chosen. Otherwise the function looks at the events after the
--- position after, up to upto: those that the key index has for the key or the channel, with about 50,000 copies at most,
--- or else 100,000 positions. It chooses messages that were published to the channels, or copied there, with that routing key and
--- these headers. A condition that is null chooses all. A channel may have been deleted. An erased message is chosen again
--- while it has its key, as earlier releases left it.
+-- If ids is given, it selects those messages. Otherwise it searches part of the position range (after, upto]. One call
+-- covers either the events that the key index lists for the key or channel, up to about 50,000 copies, or else 100,000
+-- positions. It selects messages with the given routing key and headers that were published or copied to the channel,
+-- which may since have been deleted. A null condition matches everything. An already erased message is selected again
+-- if an earlier release left its routing key in place.
 --
---   next     everything up to here is searched
---   fresh    how many of the origins are not erased yet
---   gone     the ids that have left the log, by retention or a restore
+--   next     the position up to which the log has been searched
+--   fresh    how many of the selected messages are not erased yet
+--   gone     the requested IDs that retention or a restore has removed from the log
 create function leat_core.find_erasable(
     ids      bigint[],
     channel  text,
@@ -58,17 +58,18 @@ begin
                 using errcode = 'LE008', column = 'messageIds';
         end if;
     else
-        -- Measure the page from its first event, because a restore leaves a large gap in the positions.
+        -- Start the search range at the next existing event, because a database restore leaves a large gap in the log
+        -- positions.
         after := (select e.position - 1 from leat_core.next_event(after + 1) e);
         next := upto;
         if after < upto then
             select p.last, p.positions into next, likely from leat_core.search_index(find_erasable.key, null, channels, after + 1, upto, false, 10000) p;
             next := least(next, case when likely is null then after + 100000 end);
         end if;
-        if likely = '{}' then -- PostgreSQL prunes no partition by an empty array, so the search would lock them all.
+        if likely = '{}' then -- return early: an empty array defeats partition pruning, and would lock all partitions
             select '{}', 0 into origins, fresh;
             return;
-        elsif likely is not null then -- Cap the range by its copies: all are read, and one event may have thousands.
+        elsif likely is not null then -- stop at 50,000 message copies: all are read, and one event may record thousands
             next := coalesce((
                 select c.position
                 from (
@@ -84,7 +85,8 @@ begin
             count(distinct f.origin) filter (where f.taken and f.size is not null) as fresh, min(f.position) filter (where not f.taken) as rest
         into chosen
         from (
-            -- The first event is taken whole, because the next page can only begin at an event.
+            -- Include all messages of the first event even if they exceed the page size, because a page cannot start in
+            -- the middle of an event.
             select f.origin, f.position, f.size, page is null or f.position = first_value(f.position) over w or (row_number() over w <= page
                 and coalesce(sum(f.size) over w - f.size, 0) < 67108864) as taken -- caps the payload bytes per page, which must be read for hashing
             from (
@@ -178,12 +180,14 @@ language sql stable set search_path = '' as $$
     select m.origin_id from parts p, leat_core.stream_messages(p.source, p.place, 1) m where m.stream_offset = p.place
 $$;
 
--- Returns the producer.advanced events of the requests that appended these messages, all within [low, high). A
--- request's messages share a timestamp, and its events precede the stream's next message.
+-- Returns the producer.advanced events in [low, high) that were written by the same publish requests as the given
+-- messages. To find them, it relies on two facts: the messages of one request share a timestamp, and the request writes
+-- its events before the next message of the stream.
 create function leat_core.producers_of(origins bigint[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 begin
-    -- A request's events extend at most into the next partition.
+    -- Narrow the search to end one log partition after the last message. The events of its publish request cannot lie
+    -- beyond that.
     select greatest(producers_of.low, min(o)), least(producers_of.high, (
         select c.high from leat.closed_partitions c where c.high > (select max(o) from unnest(origins) o) order by c.high offset 1 limit 1))
     into low, high

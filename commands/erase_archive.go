@@ -93,8 +93,8 @@ queued as (
 select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
 
 // queueForArchive queues the erasure for the broker that archives the log, if there is one. It runs after validation,
-// but before each batch is erased. Afterwards, related messages that exist only in the archive (corrections, forks,
-// caused messages) can be found only by the batch's IDs.
+// and records each batch's message IDs before the batch is erased. After that, the IDs are the only way to find related
+// messages that exist only in the archive: corrections, forked copies, and messages caused by the erased ones.
 func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.MessageID) error {
 	// A request that starts beyond the log's end matches nothing, so do not queue it: the archiver would search from
 	// the beginning.
@@ -109,7 +109,8 @@ func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.Messa
 	return stmt.QueryRow(ctx, j.env.Pool, queueErasureSQL, args, &j.queued)
 }
 
-// releaseErasureSQL also releases the queue entries of earlier, interrupted attempts at the same erasure.
+// releaseErasureSQL makes the queued erasure $1 due now, so that the archiver can start it. It does the same for
+// earlier, interrupted attempts at that erasure, and returns the archive's location.
 const releaseErasureSQL = `-- commands.releaseErasure
 with released as (
     update leat.archive_erasures x set due_at = clock_timestamp()

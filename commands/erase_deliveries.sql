@@ -1,8 +1,10 @@
--- How an erasure finds the routing keys in message.delivered events, which queues with key_concurrency
--- write (eventstore/erasure/deliveries.go). leat_core.echoes_of finds the events that name an erased message.
+-- On queues with key_concurrency, message.delivered events record routing keys. These functions find such keys for an
+-- erasure (see eventstore/erasure/deliveries.go). Events that refer to an erased message directly are found by
+-- leat_core.echoes_of.
 
--- Returns the other events appended by the claims (leasing queries) that made these deliveries. A claim allocates its
--- log positions back to back, so only the few events of concurrent transactions lie between them.
+-- Returns the other events appended by the same leasing queries as the given delivery events. It searches only nearby
+-- log positions: such a query allocates its positions back to back, with only a few events of concurrent transactions
+-- in between.
 create function leat_core.rest_of_claims(deliveries bigint[]) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare

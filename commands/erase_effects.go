@@ -29,14 +29,14 @@ const (
 	erasedEffects  = 500_000
 )
 
-// effectList collects the effects of all batches of an erasure.
+// effectList collects the messages caused by those that an erasure selects, across all its batches.
 type effectList struct {
 	channels map[eventstore.MessageID]eventstore.ChannelID
 	cut      bool
 }
 
-// followEffects adds to a batch the messages that its messages caused, if the request asks for them. It returns the
-// messages that the request erases.
+// followEffects extends an erasure batch with its effects, meaning the messages caused by those in the batch. It does
+// so only for a dry run or if WithEffects is set. It returns the messages that the request erases.
 func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased map[eventstore.MessageID]bool, err error) {
 	if j.FindEffects == nil || !j.DryRun && !j.WithEffects {
 		return s.intact, nil
@@ -45,7 +45,7 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		j.effects.channels = map[eventstore.MessageID]eventstore.ChannelID{}
 	}
 	selected := maps.Clone(s.intact)
-	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // caused messages in the archive may have caused others in the log
+	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // a causal chain may pass through archived messages and back into the log
 		if err := s.cover(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
 			return nil, err
 		}
@@ -65,7 +65,7 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		case archived && !s.intact[m.ID]: // already erased in the log
 			delete(j.archived.effects, m.ID)
 		case selected[m.ID] && !archived:
-			delete(j.effects.channels, m.ID) // an earlier batch may have listed this message as caused by an erased one
+			delete(j.effects.channels, m.ID) // directly selected, so no longer count it as caused by another erased message
 		case s.intact[m.ID] && !j.counted[m.ID]:
 			j.effects.channels[m.ID] = subjectChannel(m.Channel)
 		}
@@ -76,15 +76,15 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 	return selected, err
 }
 
-// addEffects adds the messages that the batch's messages caused, transitively. If there are more than room, it adds
-// some and returns an error.
+// addEffects extends the erasure batch with all messages that its messages caused, directly or indirectly. If their
+// number exceeds the given limit, it adds only some and returns an error.
 func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
 	asked := map[eventstore.MessageID]bool{}
 	for {
 		var added []eventstore.MessageID
 		causes, _, _ := s.messages()
 		causes = slices.DeleteFunc(causes, func(id eventstore.MessageID) bool { return asked[id] })
-		for len(causes) > 0 && room >= 0 { // use the cheap causes index first; only effects of copies need a log search
+		for len(causes) > 0 && room >= 0 { // follow the cheap causation index first; only finding copies needs a log search
 			effects, err := s.job.FindEffects(ctx, causes, room+len(asked)+len(causes)+1) // raise the limit, since results may include known messages
 			if err != nil {
 				return err

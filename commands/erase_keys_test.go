@@ -108,7 +108,8 @@ func TestEraseKeysOfDeliveries(t *testing.T) {
 	require.Equal(t, []string{"-", "-", "-", "Menabrea", "Somerville"}, keys())
 	require.Empty(t, b.traces("Lovelace"))
 
-	// Release 1.3.0 erased the key of a message, and left it in the delivery. The policy may have changed since.
+	// Simulate release 1.3.0, which erased a routing key from the message but left it in the delivery event. A new
+	// erasure must remove it, even if keyConcurrency has since been turned off.
 	exec(t, b.pool, fmt.Sprintf(`select leat_core.erase_contents('{%[1]d}', 'test', null, '[{"events": [%[1]d], "op": "routingKey", "value": ""}]')`, earlier[0]))
 	b.alter(commands.PolicyPatch{KeyConcurrency: new(0)})
 	b.erase(commands.EraseRequest{RoutingKey: new("Somerville")})

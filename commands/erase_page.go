@@ -27,7 +27,7 @@ type erasurePage struct {
 	tx      pgx.Tx
 	maxWait time.Duration // lock timeout, because publishers queue up behind this transaction
 
-	likely    []eventstore.Position // events that the page will probably edit
+	likely    []eventstore.Position // events that this erasure transaction will probably edit
 	redaction *eventstore.Redaction
 
 	held           time.Time // when the transaction began to block publishers; zero if it only purged queues
@@ -36,7 +36,8 @@ type erasurePage struct {
 	erased, purged int64
 }
 
-// newErasurePage takes the next n messages of a batch. tried is the time spent on earlier attempts.
+// newErasurePage prepares a transaction that erases the next n messages of a batch. Its lock timeout grows with the
+// time already spent on failed attempts (tried).
 func newErasurePage(s *eraseSurvey, n int, tried time.Duration) *erasurePage {
 	p := &erasurePage{eraseReader: s.job.newReader(nil, s.last && n == len(s.origins)), survey: s, maxWait: min(eraseLockTarget+tried/20, 3*eraseLockTarget)}
 	p.subject.Add(s.origins[:n]...)
@@ -50,8 +51,8 @@ const (
 	lockEraseSQL = `-- commands.lockErase
 select pg_advisory_xact_lock(leat_core.lock_class('erase'), 1)`
 
-	// Without JIT, which would take longer than these statements with their large arrays. Custom plans lock only the
-	// partitions that they need.
+	// beginEraseSQL turns off JIT, because compiling the erasure's statements with their large arrays would take longer
+	// than running them. It also forces custom plans, which lock only the partitions that they need.
 	beginEraseSQL = `-- commands.beginErase
 select leat_core.settled_position(), set_config('jit', 'off', true), set_config('plan_cache_mode', 'force_custom_plan', true)`
 
@@ -75,8 +76,9 @@ select leat_core.hold_for_erasure($1, $2, array(
 // errNewRelative means that the search for related events has to be repeated.
 var errNewRelative = errors.New("a message was corrected or forked during its erasure")
 
-// erase purges the messages from their queues or, if no queue holds any, erases them. A purged message gets no further
-// events. All slow work is done before taking the locks that block publishers.
+// erase performs one of two steps. If any of the messages are still in a queue, it only purges them, so that they get
+// no further events. Otherwise it erases them from the log. All slow work is done before taking the locks that block
+// publishers.
 func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 	p.tx, p.db = tx, tx
 	var (
@@ -149,8 +151,8 @@ func (p *erasurePage) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Read the delivery events. The erasure now knows which claims (leasing queries) delivered its messages, so it can
-	// recognize the other events of those claims.
+	// Read the delivery events. All events written by one leasing query record the same routing key, and by now the
+	// erasure knows which queries delivered its messages, so it can recognize their other events.
 	if err := read(p.survey.echoes, isDelivery); err != nil {
 		return err
 	}
@@ -255,8 +257,8 @@ select k.channel_id::text, k.routing_key from leat_core.forget_lanes($1, $2, nul
 union all
 select k.channel_id::text, k.routing_key from leat_core.forget_versions($3::text::jsonb, $4::text::jsonb, nullif($5, '')) k`
 
-// forgetKeys removes routing keys from the read models, except those that other messages still need, which it marks to
-// be kept.
+// forgetKeys removes routing keys from the read models. A key that other messages still need stays, and is marked as
+// kept.
 func (p *erasurePage) forgetKeys(ctx context.Context, keys []erasedKey) error {
 	var unsealed []erasure.Key
 	sealed := p.subject.SealedKeys()
@@ -331,7 +333,7 @@ func (p *erasurePage) edit(ctx context.Context) error {
 	return p.redaction.Finish(ctx, actor)
 }
 
-// edited returns the events that the page changes.
+// edited returns the sorted positions of the events that this erasure transaction changes.
 func (p *erasurePage) edited() (positions []eventstore.Position) {
 	for _, id := range p.subject.Origins() {
 		positions = append(positions, eventstore.Position(id))
@@ -343,7 +345,8 @@ func (p *erasurePage) edited() (positions []eventstore.Position) {
 	return slices.Compact(positions)
 }
 
-// subjectName returns the identifier of a channel in a Subject. It is the channel's ID, because names can be reused.
+// subjectName returns the string that identifies a channel to package erasure. It is the channel's ID, because names
+// can be reused.
 func subjectName(id eventstore.ChannelID) string { return strconv.Itoa(int(id)) }
 
 func subjectChannel(name string) eventstore.ChannelID {

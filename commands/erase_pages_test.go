@@ -31,7 +31,8 @@ func TestErasePagesFollowTheDatabase(t *testing.T) {
 	}
 }
 
-// An erasure that has to wait lets publishers pass, reports that it is alive, and then finishes in several transactions.
+// An erasure that is waiting for a lock does not keep publishers blocked, and still reports progress. Once unblocked,
+// it finishes in several transactions.
 func TestEraseLetsPublishersPass(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -67,7 +68,8 @@ func TestEraseLetsPublishersPass(t *testing.T) {
 	b.verify()
 }
 
-// A correction counts in a dry run, and is erased even if it comes after the erasure has searched the log.
+// A corrected copy of a dead letter is counted by an erasure's dry run. It is erased even if it is created after the
+// erasure has searched the log.
 func TestEraseBesideACorrection(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -135,8 +137,8 @@ func TestEraseInAnOldLog(t *testing.T) { // not parallel: it counts what the dat
 	}
 }
 
-// Each search page must get past its first event, however many copies that has. Otherwise a dry run, which changes
-// nothing, would reread it forever.
+// An erasure's paginated search must advance by at least one event per page, even if that event records more message
+// copies than the page size. Otherwise a dry run, which changes nothing, would reread the event forever.
 func TestEraseSearchPassesALargeBatchOfCopies(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

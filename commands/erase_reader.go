@@ -17,7 +17,7 @@ import (
 type eraseReader struct {
 	job       *eraseJob
 	db        stmt.Querier
-	selection erasure.Selection // empty before the last batch, while other messages still use the selected key
+	selection erasure.Selection // set only for the last batch: until then, other messages still use the selected key
 	subject   *erasure.Subject
 }
 
@@ -38,8 +38,9 @@ func (r *eraseReader) selectedKey() *string {
 	return nil
 }
 
-// messages returns the IDs of the messages and their copies, their channels, and the messages that are no longer in the
-// log, whose channels are unknown.
+// messages returns the IDs of the messages being erased and of their copies, and the channels that they belong to.
+// dropped lists those that are no longer in the log. If there are any, channels is nil, because their channels are
+// unknown.
 func (r *eraseReader) messages() (ids []eventstore.MessageID, channels []eventstore.ChannelID, dropped []eventstore.MessageID) {
 	channels = []eventstore.ChannelID{}
 	for _, m := range r.subject.Messages() {
@@ -142,8 +143,8 @@ func isDelivery(e *wire.Event) bool { return e.Kind == string(eventstore.Message
 const forkRelativesSQL = `-- commands.forkRelatives
 select array(select leat_core.fork_relatives($1, $2))`
 
-// relatives returns the messages that share most of their data with the erased ones: corrections, their originals, and
-// the partial messages at the start of forks.
+// relatives returns the messages that share most of their data with those being erased: corrected versions of dead
+// letters, their originals, and the partial copies made when a stream is forked in the middle of a message.
 func (r *eraseReader) relatives(ctx context.Context) (parts []eventstore.MessageID, err error) {
 	var (
 		streams []eventstore.ChannelID

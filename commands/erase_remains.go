@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// eraseFindings accumulates what the pages of an erasure find, for the final report.
+// eraseFindings accumulates what an erasure's transactions have found, for the final report of where data may remain.
 type eraseFindings struct {
 	sealed    []string // names of the fields that old log seals (integrity hashes) retain
 	unsalted  bool
@@ -40,7 +40,8 @@ select s.name, coalesce(s.low, 0), coalesce(s.high, 9223372036854775807) from le
 select leat_core.resample($1)`
 )
 
-// resample refreshes the planner statistics, which hold sampled values, of the read models and the edited partitions.
+// resample refreshes the planner statistics of the read models and of the edited log partitions, because their sampled
+// column values may include erased data.
 func (j *eraseJob) resample(ctx context.Context) error {
 	rows, _ := j.env.Pool.Query(ctx, sampledSQL)
 	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct {
@@ -58,14 +59,15 @@ func (j *eraseJob) resample(ctx context.Context) error {
 		if err := stmt.Run(ctx, j.env.Pool, stmt.NoRow(resampleSQL, t.Name)); err != nil {
 			return err
 		}
-		_ = j.report(ctx) // continue during shutdown, because a retry would not know which tables are left
+		_ = j.report(ctx) // ignore shutdown: a retry would not know which tables still need resampling
 	}
 	return nil
 }
 
-// remainsSQL lists the places that may still have messages of the channels $1 (null: any channel), or the routing key
-// $2. Even a deleted mirror leaves messages at its target. $3 means that the erasure cannot tell whether failure
-// records of dropped messages match its selection.
+// remainsSQL lists the places that may still hold erased data: messages of the channels $1 (null: any channel), or the
+// routing key $2. Deleted mirrors count too, because their copies stay at the target. $3 is true if the erasure cannot
+// tell whether failure records of messages dropped by retention match its selection; any such records are then reported
+// too.
 const remainsSQL = `-- commands.remains
 select 'declaration', d.name, format('%s has the routing key, and declarations are not erased.', d.what)
 from (

@@ -21,8 +21,8 @@ type eraseSurvey struct {
 	windows []logWindow
 	last    bool // this is the last batch
 
-	// Messages still to erase. Corrections and forks come first, because a retry can find them only through the
-	// selected messages.
+	// Messages still to erase. Corrected or forked copies come before their originals, because a retry can find such a
+	// copy only through its original.
 	origins []eventstore.MessageID
 	intact  map[eventstore.MessageID]bool // messages that still have their payloads
 	perKey  map[erasure.Key]int           // number of messages to erase per key
@@ -131,8 +131,8 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 	return nil
 }
 
-// Retention can keep a message but drop its producer's events. Any producer in a snapshot may then have appended the
-// message.
+// Retention can keep a message but drop the events that identify its producer. These queries find the affected streams,
+// and list their producers from the catalog snapshots, since any of them may have appended the message.
 const (
 	keptStreamsSQL = `-- commands.keptStreams
 select array_agg(distinct m.channel) from unnest($1::bigint[], $2::integer[]) m (id, channel), leat.log_begin b where m.id < b.first_position`
@@ -144,7 +144,7 @@ where s.kind = 'catalog.snapshot' and leat_core.is_rare(s.kind, s.data) and s.da
   and (r.state ->> 'channel_id')::integer = any ($1)`
 )
 
-// findProducers finds the producers of Durable Streams that have appended the messages.
+// findProducers identifies the producers that appended the messages being erased through the Durable Streams protocol.
 func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) error {
 	var (
 		ids           []eventstore.MessageID
@@ -176,7 +176,7 @@ func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) err
 		if low == high {
 			continue
 		}
-		next := s.windows[min(i+1, len(s.windows)-1)] // a request's events may extend into the next window
+		next := s.windows[min(i+1, len(s.windows)-1)] // a publish's events may spill into the next range of the log
 		err := s.read(ctx, func(e *erasedEvent) { blame(&e.Event); visit(e) }, `leat_core.producers_of($1, $2, $3)`, ids[low:high], w.Low, next.High)
 		if err != nil {
 			return err
@@ -185,8 +185,8 @@ func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) err
 	return nil
 }
 
-// pageOf returns how many messages, up to size, go into the next page. A page stays within one logWindow, to limit its
-// locks.
+// pageOf returns how many messages the next transaction erases, at most size. They must all lie in one range of log
+// partitions (a logWindow), to limit the number of locks.
 func (s *eraseSurvey) pageOf(size int) (n int) {
 	if len(s.origins) == 0 {
 		return 0

@@ -23,13 +23,13 @@ func (b broker) erase(req commands.EraseRequest) commands.Erasure {
 	return e
 }
 
-// traces returns the rows of all tables of the schema that contain a text, in any column, and the
-// columns whose statistics have it.
+// traces searches the schema leat for a string. It returns every table row that contains it, and every column whose
+// planner statistics do.
 func (b broker) traces(text string) (found []string) {
 	b.t.Helper()
 	t := b.t.(*testing.T)
 	for _, table := range texts(t, b.pool, `select format('leat.%I', relname) from pg_class where relnamespace = 'leat'::regnamespace and relkind = 'r'`) {
-		// A row as text has bytea in hexadecimal digits.
+		// Search for the hex encoding too, because that is how bytea columns appear when a row is cast to text.
 		sql := fmt.Sprintf(`select %[1]s || ': ' || left(t::text, 300) from %[2]s t
 			where strpos(t::text, %[3]s) > 0 or strpos(t::text, encode(convert_to(%[3]s, 'UTF8'), 'hex')) > 0`, "'"+table+"'", table, "'"+text+"'")
 		found = append(found, texts(t, b.pool, sql)...)
@@ -93,7 +93,8 @@ func TestErase(t *testing.T) {
 	b.verify()
 }
 
-// Messages are chosen by their ids, or by a key in a channel. For a copy, its origin is erased.
+// An erasure selects messages by ID, or by routing key within a channel. Selecting a copy erases the original message
+// too.
 func TestEraseChoice(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -166,8 +167,8 @@ func TestEraseInFlight(t *testing.T) {
 	b.verify()
 }
 
-// While another transaction moves a message, an erasure waits and then finds the message where
-// it is.
+// An erasure waits for a transaction that is changing a message's state, such as a poll, and then finds the message in
+// its new state.
 func TestEraseWaits(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -207,7 +208,7 @@ func TestEraseWaits(t *testing.T) {
 	b.verify()
 }
 
-// A retry that arrives while its message is being erased is a duplicate.
+// A retried publish is still deduplicated if it arrives while the original message is being erased.
 func TestEraseBesideARetry(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -271,7 +272,7 @@ func TestEraseInPages(t *testing.T) {
 	b.publish("later", inTurns(10_000, 1)...)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
-	reads := func() (n int64) { // cumulative for the connection, which may have used the index before
+	reads := func() (n int64) { // index entries read on this connection, possibly including earlier use
 		require.NoError(t, tx.QueryRow(ctx, `select pg_stat_get_xact_tuples_returned('leat.events_1_pkey'::regclass)`).Scan(&n))
 		return n
 	}

@@ -49,7 +49,7 @@ func TestOneLookForAllQueues(t *testing.T) {
 	require.Eventually(t, func() bool {
 		claims, looks := counter.claims.Load(), counter.looks.Load()
 		require.Eventually(t, func() bool {
-			_, err := b.pool.Exec(ctx, `select nextval('leat.position_seq')`) // the fallback checks are skipped while the log is idle
+			_, err := b.pool.Exec(ctx, `select nextval('leat.position_seq')`) // fake log activity, since the periodic check is skipped while the log is idle
 			return assert.NoError(t, err) && counter.looks.Load() >= looks+3
 		}, timeout, 50*time.Millisecond)
 		return counter.claims.Load()-claims < queues // polling each queue separately would take 3 queries per queue

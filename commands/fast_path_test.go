@@ -63,9 +63,9 @@ func unlessBusy(t *testing.T, do func() error) {
 	require.NoError(t, err)
 }
 
-// Plain messages are published, claimed and acked at two brokers. Meanwhile the queue gets
-// links, circuits, messages with a time to live, and another mode. Each message that the
-// last queue has accepted is acked once.
+// Two brokers publish, deliver and ack plain messages, which take the fast path. Meanwhile the queue gains links,
+// circuits and messages with a TTL, and is recreated in another mode. Each message accepted since the queue was last
+// created is acked exactly once.
 func TestPlainWaysMeetChanges(t *testing.T) {
 	t.Parallel()
 	periodic(t)

@@ -15,7 +15,7 @@ import (
 	"leat/eventstore"
 )
 
-// F2: ended leases are found behind any number of leases that have not ended.
+// F2: expired leases are detected no matter how many unexpired leases precede them.
 func TestF02ShortLeasesBehindLongOnes(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -151,9 +151,8 @@ func TestF11NackStorm(t *testing.T) {
 	b.verify()
 }
 
-// F14: each message is due, and expires, at its own time, whatever is before it. If the
-// head of a FIFO key expires, the key continues. An expired message is not delivered, even
-// without a sweeper.
+// F14: each message becomes ready and expires on time, regardless of the messages ahead of it. If the first message of
+// a FIFO key expires, the next one is delivered. An expired message is never delivered, even if no sweeper is running.
 func TestF14OwnTimes(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {

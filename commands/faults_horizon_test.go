@@ -10,8 +10,8 @@ import (
 	"leat/commands"
 )
 
-// F40b, G9: while a session holds an old snapshot, vacuum cannot remove rows of settled
-// messages. A publish, a claim or an ack must not read more because of them.
+// F40b, G9: while a session holds an old snapshot, vacuum cannot remove the dead rows of settled messages. Those rows
+// must not increase the reads of a publish, a delivery or an ack.
 func TestF40bHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
 	for name, most := range map[string]int64{commands.Standard: 0, commands.FIFO: 0, "limited": 1000} {
 		t.Run(name, func(t *testing.T) {
@@ -60,7 +60,7 @@ func (b broker) readPerMessage() int64 {
 // indexReads returns how many index entries of the queue views and the streams were read.
 func (b broker) indexReads() (n int64) {
 	b.t.Helper()
-	// A session reports its reads at its end, at the latest.
+	// Close the connections, so that their PostgreSQL sessions flush their index statistics.
 	b.pool.Reset()
 	require.Eventually(b.t, func() bool {
 		var sessions int

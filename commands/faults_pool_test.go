@@ -224,7 +224,7 @@ func TestPoolHeld(t *testing.T) {
 		conn.Release()
 	}
 	finished(t, &wg)
-	// Callers that have left may already have sent their messages.
+	// Drain the queue without counting, because callers that timed out may still have published their messages.
 	require.Eventually(t, func() bool { return len(b.poll(commands.PollRequest{Queue: "q", Max: 1000})) == 0 }, timeout, time.Millisecond)
 	require.Equal(t, []string{"50"}, texts(t, b.pool, `select count(*)::text from leat.queue_messages where routing_key = '1'`))
 	b.verify()

@@ -77,8 +77,8 @@ func TestAPurgeTakesNothingFromLanesItHasNotLocked(t *testing.T) {
 	b.verify()
 }
 
-// One publish has several messages of a FIFO key. They are delivered in the order of the
-// publish, whatever their times are.
+// Messages of a FIFO key that are published in one batch are delivered in batch order, regardless of their delivery and
+// expiry times.
 func TestTimesDoNotReorderAKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -94,8 +94,8 @@ func TestTimesDoNotReorderAKey(t *testing.T) {
 	b.verify()
 }
 
-// A publish that began while the views awaited a rebuild may commit while a checkpoint is copying them. The checkpoint
-// must not count that publish as included.
+// A publish that began while the views awaited a rebuild may commit while they are being copied into a checkpoint. The
+// copy lacks that publish, so the checkpoint must not claim to cover it.
 func TestACheckpointMissesNoPublish(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -33,8 +33,8 @@ func read(t *testing.T, pool *pgxpool.Pool) pgx.Tx {
 	return tx
 }
 
-// moves publishes, takes and acks messages until done is closed, and counts them. While
-// functions are replaced, a call may have to be repeated.
+// moves publishes, polls and acks messages until the done channel is closed, and returns their number. It retries calls
+// that fail as busy, which can happen while Leat's SQL functions are being replaced.
 func moves(t *testing.T, pool *pgxpool.Pool, done <-chan struct{}) (messages int) {
 	t.Helper()
 	for {
@@ -57,8 +57,8 @@ func moves(t *testing.T, pool *pgxpool.Pool, done <-chan struct{}) (messages int
 	}
 }
 
-// queues reports whether a session waited for an exclusive lock on a table before done was
-// closed. All later transactions would wait behind it.
+// queues reports whether any session queued for an exclusive table lock before the done channel was closed. That would
+// be harmful, because all later transactions on the table would wait behind it.
 func queues(t *testing.T, pool *pgxpool.Pool, done <-chan struct{}) (queued bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -78,9 +78,8 @@ func queues(t *testing.T, pool *pgxpool.Pool, done <-chan struct{}) (queued bool
 	return true
 }
 
-// A long transaction reads the log and the queues. Maintenance without exclusive locks
-// continues. Other maintenance waits, and names the session. Messages are delivered in both
-// cases.
+// While a long transaction reads the log and the queues, maintenance that needs no exclusive lock proceeds. Other
+// maintenance waits, and reports which session is blocking it. Messages are delivered in both cases.
 func TestLongReadStopsNobody(t *testing.T) {
 	t.Parallel()
 	const size = 1024

@@ -47,8 +47,8 @@ const (
 	loadConsumers = 6
 )
 
-// newLoad starts a load: messages without order, with and without dedup ids, and a FIFO key
-// for each publisher, which repeats a publish until it gets a response.
+// newLoad starts a background workload. It publishes to a standard queue, with and without dedup IDs, and to a FIFO
+// queue. Each FIFO publisher has its own routing key, and retries a publish until it gets a response.
 func newLoad(b broker) *load {
 	retry := commands.PolicyPatch{
 		Lease: new(3 * time.Second), MaxDeliveries: new(1000),
@@ -153,7 +153,7 @@ func (l *load) ackAll(queue string, got []commands.Delivery) {
 		lost := map[string]bool{}
 		for _, f := range res.Failed {
 			lost[f.Receipt] = true
-			// ReceiptUnknown: the delivery itself was lost with the server.
+			// ReceiptUnknown is allowed, because the database failure may have lost the delivery itself.
 			assert.Contains(l.t, []eventstore.Code{eventstore.LeaseLost, eventstore.ReceiptUnknown}, f.Code)
 		}
 		l.mu.Lock()
@@ -168,7 +168,7 @@ func (l *load) ackAll(queue string, got []commands.Delivery) {
 	}
 }
 
-// note counts an error, which must allow a retry, and waits a little, like a client.
+// note asserts that an error is retryable, counts it, and backs off briefly as a client would.
 func (l *load) note(what string, err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !assert.True(l.t, ok, "%s: %v", what, err) || !assert.Positive(l.t, e.RetryAfter, "%s: %v", what, err) {
@@ -226,8 +226,8 @@ func (b broker) events() []logged {
 	return events
 }
 
-// check compares the responses with the log, and checks the log itself. It makes an assertion
-// only for a fault, because there would be too many assertions otherwise.
+// check compares the clients' responses with the log, and checks the log's own consistency. It uses plain comparisons
+// and reports only mismatches, because there are too many messages for an assertion on each.
 func (l *load) check() {
 	l.t.Helper()
 	log := l.readLog()

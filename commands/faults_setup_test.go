@@ -52,8 +52,8 @@ func connect(t testing.TB, url string, adapt ...func(*pgxpool.Config)) *pgxpool.
 	return openPool(t, config, adapt)
 }
 
-// connectPlain is connect without package pgsession, as a program with a pool of its own may do. Nothing overrides the
-// settings of its sessions.
+// connectPlain opens a plain pgx pool, as an application that brings its own pool might. Unlike connect, it does not
+// apply Leat's session settings (package pgsession).
 func connectPlain(t testing.TB, url string, adapt ...func(*pgxpool.Config)) *pgxpool.Pool {
 	t.Helper()
 	config, err := pgxpool.ParseConfig(url)

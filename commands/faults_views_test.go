@@ -74,7 +74,8 @@ func TestG3NoReceiptTwiceAfterCrash_System(t *testing.T) {
 	b.verify()
 }
 
-// G1: messages published to a standard queue are stored correctly while older, staged ones are being moved into it.
+// G1: messages published while the queue tables await a rebuild are staged, and moved into the queue later. A publish
+// to a standard queue that overlaps this move is still stored correctly.
 func TestG1PlacedWhileOthersCome(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -59,7 +59,7 @@ func TestHeaders(t *testing.T) {
 	}
 }
 
-// FuzzHeaders compares checkHeaders with PostgreSQL, which has to store the headers.
+// FuzzHeaders checks that PostgreSQL can store any headers that check.Headers accepts.
 func FuzzHeaders(f *testing.F) {
 	for _, raw := range goodHeaders {
 		f.Add(raw)

@@ -80,8 +80,9 @@ type isolationLab struct {
 	scenarios int
 }
 
-// play takes a snapshot, commits the statement named first in another session, and then runs the one named second on
-// that snapshot. If the snapshot or the isolation level is rejected, it retries at read committed.
+// play runs two SQL statements. It opens a transaction and takes its snapshot, commits the first statement in another
+// session, and then runs the second on the stale snapshot. If the snapshot or the isolation level is rejected, it
+// retries at read committed.
 func (l *isolationLab) play(t *testing.T, level pgx.TxIsoLevel, first, second string) (outcome string) {
 	t.Helper()
 	l.scenarios++
@@ -121,7 +122,8 @@ func TestSQLCallsWithAnOldSnapshot(t *testing.T) {
 	t.Parallel()
 	changes := maps.Clone(isolationCalls)
 	maps.Copy(changes, isolationChanges)
-	// A short run tries the pairs that need an explicit check; a full run tries all.
+	// With -short, test only the pairs of call and concurrent change whose conflict Leat has to detect explicitly. A
+	// full run tests all pairs.
 	delicate := map[string][]string{"link": {"link", "link back", "delete"}, "fill": {"fill"}}
 	for _, mode := range []string{"standard", "fifo"} {
 		t.Run(mode, func(t *testing.T) {

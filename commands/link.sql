@@ -200,8 +200,8 @@ begin
     elsif kind = 'link.altered' and exists (select from leat.links l where l.id = link.id and l = link) then
         return link;
     elsif kind = 'link.deleted' then
-        -- Waits for open publishes that may have sent copies along the link. Without the link,
-        -- leat_core.delete_channel would not wait for these publishes when it deletes the target.
+        -- Wait for uncommitted publishes that may have routed copies along this link. Once the link is gone,
+        -- leat_core.delete_channel would no longer know to wait for them before deleting the target.
         perform leat_core.exclude_publishes(link.source_id);
     end if;
     perform leat_core.record_catalog(kind, link.source_id, actor, jsonb_strip_nulls(jsonb_build_object(

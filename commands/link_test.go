@@ -221,7 +221,7 @@ func TestLinkCyclesF12(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Messages without order never reach a FIFO queue.
+// A link is rejected if it would let unordered messages, such as those of a standard queue, reach a FIFO queue.
 func TestLinksKeepOrder(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

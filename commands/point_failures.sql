@@ -43,8 +43,9 @@ begin
 end
 $$;
 
--- Returns the cursor whose next message is at the offset place, or raises LE037. The caller has locked the point. part
--- and held identify a group member's lease; without them, the message's key determines the partition.
+-- Returns the partition cursor of a replication point whose next message is at the given offset (place), or raises
+-- LE037. The caller must have locked the point. For a group member, the parameters part and held are its partition and
+-- lease. Without them, the message's routing key determines the partition.
 create function leat_core.cursor_at(p leat.points, stream text, place bigint, part integer, held bigint) returns leat.point_cursors
 language plpgsql set search_path = '' as $$
 declare

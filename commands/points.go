@@ -31,7 +31,8 @@ select leat_core.advance_point($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint
     coalesce(case when $10 then (
         select m.message_id from leat.channels c, leat_core.stream_messages(c.id, $4, 1) m where c.name = $1 and c.deleted_at is null) end, 0)`
 
-// run moves the point. With identify, it returns the id of the last message, or 0 if that has left the log.
+// run commits the replication point's new offset. If identify is true, it also returns the ID of the last committed
+// message, or 0 if that message is no longer in the log.
 func (c PointCommit) run(ctx context.Context, tx pgx.Tx, identify bool) (moved bool, last eventstore.MessageID, err error) {
 	if err := points.Check(c.Actor, c.Stream, c.Point); err != nil {
 		return false, 0, err
@@ -88,7 +89,8 @@ func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome stri
 	return outcome, delay, err
 }
 
-// FailPoint is ReportFailure for a caller that is not reading from the point.
+// FailPoint counts a failed attempt to process a replication point's next message, and returns the outcome: retry,
+// stopped or parked. Unlike ReportFailure, it is for callers that are not subscribed to the point.
 func (b Broker) FailPoint(ctx context.Context, actor, stream, point string, offset eventstore.Offset, reason string) (outcome string, err error) {
 	outcome, _, err = b.ReportFailure(ctx, PointFailure{Stream: stream, Point: point, Actor: actor, Offset: offset, Reason: reason})
 	return outcome, err

@@ -115,7 +115,8 @@ begin
 end
 $$;
 
--- Stores the filter of a point that the caller holds, and ends the leases of its readers as a reset does. The cursors stay.
+-- Starts a new generation of a replication point that the caller has locked. It stores the point's filter and ends its
+-- readers' leases, but keeps the committed offsets.
 create function leat_core.begin_generation(p leat.points, began bigint) returns void
 language sql set search_path = '' as $$
     update leat.points t set generation = began, match = p.match where t.channel_id = p.channel_id and t.name = p.name;

@@ -292,7 +292,7 @@ func TestF17Priorities(t *testing.T) {
 	}, timeout, 10*time.Millisecond, "the low one starves")
 }
 
-// F17: copies age as well, also if they are the oldest messages of their priority.
+// F17: priority ageing also applies to messages copied through a link, even if they are the oldest of their priority.
 func TestF17CopiesAge(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

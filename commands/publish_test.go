@@ -351,8 +351,8 @@ func TestFS8DedupOutlivesBusyRepeat(t *testing.T) {
 	require.Equal(t, "ready:2", b.states("f"))
 }
 
-// FS8: a refused request stores nothing. So another request in the same transaction is no
-// duplicate of it.
+// FS8: a rejected request stores nothing, so another request in the same transaction can use its dedup IDs without
+// counting as a duplicate.
 func TestFS8NoDuplicateOfRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -117,8 +117,8 @@ func TestRedriveIntoWhatIsAboutToBeDeleted(t *testing.T) {
 	b.verify()
 }
 
-// A queue and the channel of its dead letters are both being deleted, and lead to each
-// other. A dead letter must not cause a deadlock there.
+// A queue dead-letters to an exchange that routes back to it. Dead-lettering a message while both are being deleted
+// must not deadlock.
 func TestDeadLettersOfWhatIsAboutToBeDeleted(t *testing.T) {
 	t.Parallel()
 	periodic(t)

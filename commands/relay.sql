@@ -51,7 +51,7 @@ begin
 end
 $$;
 
--- Returns the payload of relay.advanced.
+-- Returns the data of a relay.advanced event, which records the progress of a relay.
 create function leat_core.relay_progress(r leat.relays) returns jsonb
 language sql stable as $$
     select jsonb_build_object('relay', r.name, 'parts', r.parts, 'max_offset', r.max_offset, 'cluster', r.cluster::text,

@@ -218,7 +218,7 @@ func (r *republisher) settle(ctx context.Context, until time.Time, timeout time.
 	}
 }
 
-// count goes through the pages of a dry run.
+// count performs a dry run: it counts the selected messages page by page, without publishing them.
 func (r *republisher) count(ctx context.Context) error {
 	for r.report(); !r.republish.Finished; r.report() {
 		if err := r.pause(ctx, 0); err != nil {

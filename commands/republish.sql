@@ -2,11 +2,10 @@
 -- these messages from the log alone. The transaction of each page also stores where the next page
 -- begins.
 
--- Returns a republish that has not started yet: its id is 0. source is the name of a channel, or of
--- a deleted channel if no channel has the name now. The range ends at the last event that is
--- visible now, so that a republish never finds its own copies. Open transactions may still append
--- events to the range. The caller waits for these transactions before the start. A bound that is
--- null does not limit the range.
+-- Plans a republish without starting it, and returns the plan with id 0. source names a channel, or a deleted one if no
+-- current channel has that name. Null bounds do not limit the range. The range ends no later than the last event
+-- visible now, so that a republish never reads its own copies. Open transactions may still add events within the range,
+-- so the caller must wait for them before starting.
 create function leat_core.plan_republish(
     source        text,
     target        text,
@@ -71,8 +70,8 @@ begin
 end
 $$;
 
--- Begins a run of a republish. A planned republish starts, and gets its id. Any other one resumes: the
--- caller of an earlier run gets an error at its next page. A finished republish stays as it is.
+-- Starts or resumes a republish. A new one (id 0) is stored and gets its id. An existing one is taken over, so whoever
+-- was running it gets an error on their next page of messages. A finished republish is left unchanged.
 create function leat_core.begin_republish(r leat.republishes, actor text) returns leat.republishes
 language plpgsql set search_path = '' as $$
 begin
@@ -182,9 +181,9 @@ begin
 end
 $$;
 
--- Returns the next messages of a republish in their order; most limits their number. The function
--- looks no further than upto. Both upto and place are the position of an event, or the offset in a
--- stream.
+-- Returns the next messages to republish, in order. The parameter most limits their number, and the parameter upto is
+-- where the search stops. upto and the result column place are stream offsets if the republish reads by offset, and log
+-- positions otherwise.
 create function leat_core.republished(r leat.republishes, upto bigint, most integer)
 returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint)
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
@@ -200,7 +199,7 @@ begin
     select g.low, g.high into gap
     from (
         select 0, b.first_position - 1 from leat.log_begin b
-        where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- dropped history is no gap if retention kept every message of this page
+        where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- history dropped by retention is a gap only if this page lacks messages
             select count(*) from leat_core.stream_contents(r.source_id, r.next, (upto - r.next + 1)::integer) m) else true end
         union all
         select l.low, l.high from leat.log_gaps l

@@ -156,7 +156,8 @@ func TestRights(t *testing.T) {
 		}
 	}
 
-	// The test's table covers every function, and no role can change a database table that it does not list.
+	// Check that the test cases above cover every public function, and that no role has unexpected write access to a
+	// table.
 	var all strings.Builder
 	for _, row := range table {
 		all.WriteString(row.sql)

@@ -291,8 +291,8 @@ func TestRoutesByHeaders(t *testing.T) {
 	}
 }
 
-// A link for unmatched messages takes those that no other link of the same exchange takes, also if they reach another
-// target over another exchange.
+// A link of type unmatched gets the messages that match no other link of its own exchange, even if a different exchange
+// routes them somewhere.
 func TestUnmatched(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -348,7 +348,8 @@ func TestRoutesRewrite(t *testing.T) {
 		b.routes(letter{"a", "k", ""}, letter{"x", "", ""}, letter{"c", "k", ""}))
 }
 
-// naive follows links one by one. leat_core.routes_of must give the same result.
+// naive is a reference implementation of routing that follows links one by one. leat_core.routes_of must give the same
+// result.
 func naive(kinds map[string]string, links []commands.Link, l letter) []copied {
 	slices.SortFunc(links, func(a, b commands.Link) int { return int(a.ID - b.ID) })
 	seen := map[string]bool{}
@@ -380,7 +381,7 @@ func naive(kinds map[string]string, links []commands.Link, l letter) []copied {
 	return found
 }
 
-// takes reports whether a link takes a message that is at its source.
+// takes reports whether a link matches a message that has reached the link's source channel.
 func takes(links []commands.Link, link commands.Link, at copied, headers string) bool {
 	if link.Enabled && link.Match.Type == commands.MatchUnmatched {
 		return !slices.ContainsFunc(links, func(l commands.Link) bool {

@@ -184,7 +184,8 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 		} else if err != nil {
 			return err
 		}
-		// The run is recorded like any other, because an erasure finds the schedule of a message through that event.
+		// Keep the next due time, but record this manual run like a regular one, because an erasure uses that event to
+		// find the schedule that published a message.
 		run.next = run.was
 		published, err = b.publishScheduled(ctx, tx, run)
 		return err
@@ -207,8 +208,9 @@ func (b Broker) noteSchedule(ctx context.Context, s dueSchedule, failure error) 
 	}
 }
 
-// checkScheduled is catalog.Host.CheckMessage. It bypasses the cache, because db may be a transaction
-// that has just declared the channel.
+// checkScheduled validates a schedule's message against its channel, and returns the database's time. It implements
+// catalog.Host.CheckMessage. It bypasses the channel cache, because db may be a transaction that has just declared the
+// channel.
 func checkScheduled(ctx context.Context, db stmt.Querier, all *check.Faults, s ScheduleSpec) (now time.Time, err error) {
 	ch, err := core.NewChannelCache().Find(ctx, db, s.Channel)
 	if err != nil {

@@ -19,8 +19,8 @@ const (
 	ticketTTL   = 30 * time.Second
 )
 
-// newVersionSQL increments the version of the access data before sessions change, so that all brokers notice the
-// change.
+// newVersionSQL sets a new random version in leat.access before login sessions are changed, so that all brokers notice
+// the change.
 const newVersionSQL = `-- commands.newVersion
 update leat.access
 set version = gen_random_uuid()`
@@ -121,7 +121,8 @@ func (b Broker) TakeTicket(ctx context.Context, digest []byte) (user, login stri
 }
 
 const (
-	// All brokers must know whether a session is idle, so using one bumps the access version.
+	// sessionsUsedSQL changes the version in leat.access when a login session is used, so that all brokers reload their
+	// sessions and do not consider this one idle.
 	sessionsUsedSQL = `-- commands.sessionsUsed
 update leat.access
 set version = gen_random_uuid()

@@ -59,7 +59,8 @@ func (b Broker) Snooze(ctx context.Context, req SettleRequest, delay time.Durati
 	return b.deliverer.Release(ctx, req, delay)
 }
 
-// ExtendRequest is a SettleRequest with a Lease.
+// ExtendRequest asks to extend the leases of delivered messages. It has the fields of a SettleRequest, plus the new
+// Lease duration.
 type ExtendRequest = deliver.ExtendRequest
 
 // Extend makes leases end req.Lease from now, and returns that time, which may be earlier than the old end. Lease is

@@ -97,10 +97,9 @@ begin
 end
 $$;
 
--- Returns from the log how the delivery of a message ended: as the kind of its event without
--- "message.", such as acked. Other results are in_flight, lease_expired, wrong_queue and unknown. A
--- settlement is only possible before the end of the lease, extensions included. So the function
--- reads only a short part of the log.
+-- Looks up in the log how a delivery of a message ended. Returns the kind of the settling event without its "message."
+-- prefix, such as acked, or else in_flight, lease_expired, wrong_queue or unknown. It reads the log only up to the end
+-- of the lease, including extensions, because no settlement can come later.
 create function leat_core.receipt_outcome(queue integer, delivery bigint, message_id bigint) returns text
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -123,9 +122,8 @@ begin
         union all
         (select e.kind, e.at, e.due_at, e.message_ids
         from leat_core.active_events() e
-        -- With this comparison of rows, only the index events_batches has the right order. With
-        -- channel_id = queue, the primary key would also have the right order, and the planner
-        -- might read the whole log.
+        -- Use a row comparison, so that only the index events_batches can satisfy the ORDER BY. With channel_id =
+        -- queue, the primary key could too, and the planner might scan the whole log.
         where (e.channel_id, e.position) > (queue, handed.position) and e.channel_id <= queue
           -- This prunes earlier partitions. The subquery hides the position from the planner, which might otherwise
           -- expect only a few events after it.
@@ -177,7 +175,8 @@ begin
 end
 $$;
 
--- Returns the receipts of the messages that a consumer has in flight. Lists of consumers cut names to 200 characters.
+-- Returns the receipts of the messages that a consumer has in flight. Only the first 200 characters of its name are
+-- compared, because consumer listings truncate names to that length.
 create function leat_core.held_by(queue integer, consumer text) returns table (delivery bigint, message_id bigint)
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     select r.delivery, unnest(r.ids)

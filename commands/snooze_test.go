@@ -10,7 +10,8 @@ import (
 	"leat/eventstore"
 )
 
-// A snoozed message keeps its attempts, its place in its key and its TTL, also in a rebuild.
+// A snoozed message keeps its attempt count, its order within its routing key and its TTL, even after the views are
+// rebuilt.
 func TestSnooze(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

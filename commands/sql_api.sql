@@ -64,8 +64,8 @@ begin
             c.headers::jsonb, c.priority, c.attempt, c.published_at, c.lease_until, c.published_to, leat_core.cause_ids(c.causes)
         from leat_core.claim(entry.id, array[max], array[lease], array[actor], routing_keys, null, 1, true) c
     loop
-        -- The statement that leased the messages may have found some that were committed after its snapshot. Only a
-        -- later statement sees their large payloads, and their channels.
+        -- The leasing statement may return messages that were committed after its snapshot was taken. It cannot see
+        -- their large payloads or their channels, so fetch those with separate statements.
         if payload is null then
             select e.payload, coalesce(poll.headers, e.headers) into payload, headers from leat_core.event(origin_message_id) e;
         end if;
@@ -80,9 +80,9 @@ end
 $$;
 comment on function leat.poll is 'Leases up to max messages of a queue. If lease is null, the default of the queue applies. consumer is a name that the log keeps beside the role.';
 
--- Settles messages by their receipts: by an ack, or by an action of leat_core.settle. Returns a row
--- for each receipt. The result is the text in settled, or the earlier outcome of the receipt
--- (leat_core.receipt_outcome).
+-- Settles messages by their receipts. action is ack, or one of the actions of leat_core.settle. Returns one row per
+-- receipt. Its result is the value of the settled parameter if this call settled the message, and otherwise what had
+-- already happened to the receipt (leat_core.receipt_outcome).
 create function leat_core.settle_receipts(
     queue       text,
     receipts    text[],
@@ -132,7 +132,8 @@ begin
         statuses := (leat_core.settle(channel.id, r.deliveries, r.messages, action, actor, span, reason, error_class, stack => stack)).statuses;
     end if;
     if action <> 'extend' and (action <> 'ack' or fifo or channel.key_concurrency > 0) then
-        -- Either these messages are back in the queue, or the next messages of their keys have become deliverable.
+        -- Wake the consumers: either these messages are back in the queue, or settling them has unblocked the next
+        -- messages of their routing keys.
         perform leat_core.wake(array[channel.id]);
     end if;
     return query

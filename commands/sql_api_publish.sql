@@ -3,7 +3,7 @@
 -- Reports whether headers exceed 32 KiB as text. A number such as 1e100000 is small in jsonb, so the digits of larger
 -- values are counted before they are written out.
 create function leat_core.headers_too_large(headers jsonb) returns boolean
-language plpgsql stable as $$ -- runs under its callers' settings
+language plpgsql stable as $$ -- no SET clause: inherits the planner settings and search path of its caller
 declare
     number jsonb;
     digits integer := 0;
@@ -27,7 +27,7 @@ create function leat_core.message_fault(
     mode text, payload bytea, key text, headers jsonb, content_type text, priority smallint, deliver_at timestamptz, expires_at timestamptz,
     dedup_id text
 ) returns text
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$ -- no SET clause: inherits the planner settings and search path of its caller
 declare
     fault text := case
         when octet_length(payload) > 67108864 then 'payload is larger than 64 MiB'
@@ -64,7 +64,7 @@ $$;
 -- Returns the event data that lists the causes of a message (ids of the messages that led to it), or null if there are
 -- none.
 create function leat_core.causes_data(caused_by bigint[]) returns jsonb
-language plpgsql immutable as $$ -- runs under its callers' settings
+language plpgsql immutable as $$ -- no SET clause: inherits the planner settings and search path of its caller
 begin
     if cardinality(caused_by) > 100 or (0 < all (caused_by)) is not true then
         raise exception 'causedBy must have at most 100 message ids, which are greater than 0' using errcode = 'LE003', column = 'causedBy';
@@ -77,7 +77,7 @@ $$;
 
 -- Returns the ids of messages that were written, or raises the reason why they were not.
 create function leat_core.confirm(w leat.written, channel text, actor text) returns bigint[]
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$ -- no SET clause: inherits the planner settings and search path of its caller
 declare
     conflict integer;
     shut     text;
@@ -216,9 +216,9 @@ language sql security definer set search_path = '' as $$
 $$;
 comment on function leat.publish_batch is 'Publishes payloads of type text, json or bytea into a channel, all or none, and returns the message ids in their order. An array other than payloads may be null: then each message has the default. actor is a name that the log keeps beside the role. caused_by has the causes of all messages.';
 
--- Publishes one message. leat_core.publish_batch converts the less common types of payloads, and reports
--- invalid messages. Each setting of a function costs time at each call, so this function has only the
--- search path that keeps objects of the caller out (see migrations).
+-- Publishes one message. Less common payload types and invalid messages are passed to leat_core.publish_batch, which
+-- converts or rejects them. Every SET clause adds overhead to each call, so this function sets only search_path, which
+-- stops callers from substituting their own objects (see migrations).
 create function leat.publish(
     channel      text,
     payload      anycompatible,

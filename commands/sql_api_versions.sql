@@ -1,7 +1,7 @@
 -- Versioned streams from SQL, in the caller's transaction. See sql_api.sql.
 
 create function leat_core.validate_versions(expected jsonb) returns void
-language plpgsql immutable as $$ -- runs under its callers' settings
+language plpgsql immutable as $$ -- no SET clause: inherits the planner settings and search path of its caller
 begin
     if (case when jsonb_typeof(expected) <> 'object' then true
         else exists (select from jsonb_each(expected) v where v.value::text !~ '^[0-9]{1,18}$') end)
@@ -11,7 +11,8 @@ begin
 end
 $$;
 
--- Returns a key that is not at its expected version, or nulls. With hold, no key of the stream changes until the transaction ends.
+-- Returns a routing key that is not at its expected version, or nulls if all match. If hold is true, it locks the
+-- stream, so that no version changes until the transaction ends.
 create function leat_core.changed_key(stream text, expected jsonb, hold boolean, out key text, out version bigint)
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -168,7 +169,7 @@ begin
             order by k.version
             limit max) k;
     end if;
-    -- The version index entries read above determine which messages are returned.
+    -- Return the messages that the leat.stream_keys rows fetched above refer to.
     return query
     select k.version, k.stream_offset, k.message_id, c.payload, c.content_type, c.headers, c.at, leat_core.cause_ids(c.causes)
     from unnest(entries) k, leat_core.key_content(k.message_id, k.origin_id, k.copied) c

@@ -76,6 +76,6 @@ func (s sourceImporter) Import(path string) (*types.Package, error) {
 		files = append(files, file)
 	}
 	config := types.Config{Importer: s, IgnoreFuncBodies: true, Error: func(error) {}}
-	s[path], _ = config.Check(path, set, files, nil) // constants do not need the missing imports
+	s[path], _ = config.Check(path, set, files, nil) // ignore errors about missing imports, which the constants do not need
 	return s[path], nil
 }

@@ -116,8 +116,8 @@ func (b broker) watchGrow(ctx context.Context, channel eventstore.ChannelID) err
 	return nil
 }
 
-// An old snapshot gets no offset: the publish fails like a serialization error. Messages of
-// other transactions stay.
+// A transaction whose snapshot predates the stream's latest message cannot publish to it, and fails as if with a
+// serialization error. The messages of other transactions are unaffected.
 func TestG7RepeatableRead(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -19,7 +19,7 @@ const (
 	sweepEvery  = core.SweepEvery
 	sweepAtMost = core.SweepAtMost
 	sweepMargin = 10 * time.Second // an incremental sweep looks back to this long before the previous sweep
-	sweepWaste  = 1000             // if a full sweep reads more dead index entries than this, the next one waits for sweepMargin
+	sweepWaste  = 1000             // if a full sweep reads more dead index entries, delay the next full one by sweepMargin
 	trimEvery   = time.Second
 	trimPage    = 5000 // messages trimmed per transaction
 )
@@ -68,9 +68,9 @@ func (s *Sweeper) trim(ctx context.Context) (pause time.Duration, err error) {
 	return trimEvery, err
 }
 
-// The server computes the pause until the next due time, because only its clock counts. The last column has
-// those of the channels $3 whose messages can expire between two sweeps. The subquery hides their number from the
-// planner, which would otherwise prefer a new plan for each call.
+// sweepSQL runs one sweep. PostgreSQL computes the time until the next work is due, because its clock is authoritative.
+// The last column lists the channels in $3 whose TTL is short enough for messages to expire between two sweeps.
+// Wrapping $3 in a subquery hides its length from the planner, which would otherwise replan every call.
 const sweepSQL = `-- commands.sweep
 select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), s.more, s.wasted, clock_timestamp(),
     array(
@@ -78,7 +78,8 @@ select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), 
         where (select c.message_ttl > '0' and c.message_ttl < $2 from leat.channels c where c.id = u.id))
 from leat_core.sweep($1, $2) s`
 
-// sweep handles one page, and returns the pause before the next sweep.
+// sweep processes one batch of due messages, expired leases and expired messages, and returns the delay before the next
+// sweep.
 func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()

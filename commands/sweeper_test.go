@@ -195,8 +195,8 @@ func TestG4ExpiredHead(t *testing.T) {
 	}
 }
 
-// G4: a message expires behind others. It is settled before the messages behind it are
-// delivered.
+// G4: if a FIFO message expires while it waits behind earlier messages of its key, it is dead-lettered before any later
+// message of that key is delivered.
 func TestG4ExpiredBehindTheHead(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -58,8 +58,8 @@ func TestTraces(t *testing.T) {
 	require.Equal(t, "publish x, receive q, nack q, receive q, ack q", strings.Join(names, ", "))
 }
 
-// A message keeps the traceparent that its publisher gave. A publisher that tries again has a new one, and
-// still gets its first message as duplicate.
+// A message keeps the traceparent header that its publisher set. A retry with a different traceparent is still
+// recognized as a duplicate of the first message.
 func TestTracesOfPublishers(t *testing.T) {
 	t.Parallel()
 	b, recorder := setupTraced(t)
@@ -76,7 +76,8 @@ func TestTracesOfPublishers(t *testing.T) {
 	}
 }
 
-// No trace header makes a repeated publish a conflict, whether the broker adds it or the publisher does.
+// A repeated publish that differs only in its tracing headers counts as a duplicate, not a dedup conflict, whether the
+// broker or the publisher added those headers.
 func TestDeduplicationIgnoresTraceHeaders(t *testing.T) {
 	t.Parallel()
 	var err error

@@ -136,8 +136,8 @@ func allDuplicates(results []PublishResult) (repeated bool) {
 	return repeated
 }
 
-// writeAll writes the publishes of a transaction. A part that only checks versions does not refuse a transaction whose
-// messages are all duplicates: the versions were right when these were stored.
+// writeAll writes the publishes of a transaction. If all its messages are duplicates, it ignores a version conflict
+// from a request that only checks versions, because the versions matched when the messages were first stored.
 func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged []*publish.Staged, cause eventstore.MessageID) ([]PublishResult, error) {
 	var (
 		results  = make([]PublishResult, len(staged))

@@ -58,7 +58,7 @@ func TestStreamRetention(t *testing.T) {
 	b.verify()
 	require.NotEmpty(t, texts(t, b.pool, `select data::text from leat.events where kind = 'stream.trimmed'`))
 
-	// Nothing is trimmed again. New messages continue from there.
+	// After a further publish, trimming continues where it stopped, and trims no message twice.
 	b.publishTexts("messages", "", "x")
 	b.waitKept("messages", 3)
 	b.verify()

@@ -1,5 +1,5 @@
--- Commands that change users and tokens. leat_core.change_catalog holds the row lock on leat.access. Hashes go to
--- leat.passwords and leat.token_secrets, never into an event.
+-- Commands that change users and tokens. They run under the row lock on leat.access that leat_core.change_catalog
+-- takes. Password and token hashes are stored in leat.passwords and leat.token_secrets, never in an event.
 
 -- Refuses a state in which no administrator could log in.
 create function leat_core.need_admin() returns void
@@ -71,7 +71,7 @@ begin
 end
 $$;
 
--- Keys of patch that are null change nothing.
+-- Applies a JSON patch object to a user. Fields that are null in the patch are left unchanged.
 create function leat_core.alter_user(name text, patch jsonb, actor text) returns void
 language plpgsql set search_path = '' as $$
 declare

@@ -1,8 +1,7 @@
--- Takes a shared lock on the position that was drawn last. Each transaction calls this function
--- before it draws its first position. So a reader of pg_locks knows a position up to which no
--- transaction is still open. A transaction takes the lock once, and notes this in a local setting.
--- A rollback undoes the setting together with the lock. The body is one expression, so that the
--- planner can inline it.
+-- Takes a shared advisory lock on the most recently assigned log position. Every transaction calls this before it
+-- allocates its first position, so pg_locks reveals a position up to which all appending transactions have ended. A
+-- transaction-local setting ensures that the lock is taken only once, and a rollback undoes both. The body is a single
+-- expression, so that the planner can inline it.
 create function leat_core.fence() returns text
 language sql as $$
     select case when coalesce(current_setting('leat.fenced', true), '') = '' then
@@ -13,9 +12,9 @@ language sql as $$
     end
 $$;
 
--- Appends an event of any kind except message.published, and returns its position. An event about
--- the log itself (log.*) has no channel and an empty list of messages. So the index events_batches
--- contains the event. A separate index would slow down every publish.
+-- Appends an event of any kind except message.published, and returns its position. An event about the log itself
+-- (log.*) has no channel. It gets an empty message list instead of null, so that the partial index events_batches
+-- covers it. A separate index for such events would slow down every publish.
 create function leat_core.append(
     kind        leat.event_kind,
     channel_id  integer,
@@ -42,10 +41,10 @@ begin
 end
 $$;
 
--- Returns the highest position up to which every event is committed or rolled back for good. The
--- function reads the sequence first, and the locks in a later statement. A transaction that had
--- drawn a position by the first reading still holds its lock at the second reading, or has ended.
--- The caller must read the events up to this position in a later statement.
+-- Returns the highest log position up to which every event has been committed or rolled back. It reads the position
+-- sequence first, and pg_locks in a later statement. That order guarantees that a transaction with a position up to the
+-- value read has either ended or still shows its lock (leat_core.fence). The caller must read the events in a later
+-- statement, so that its snapshot includes them.
 create function leat_core.settled_position() returns bigint
 language plpgsql set search_path = '' as $$
 declare
@@ -56,8 +55,8 @@ begin
         return (select coalesce(max(s.position), 0) from leat.settled s);
     end if;
     select s.last_value into last from leat.position_seq s;
-    -- objid is the locked position modulo 2^31. A lock on a position after last gives a huge
-    -- distance, and does not count.
+    -- Find how far the oldest locked position lies behind the last assigned one. objid is the locked position modulo
+    -- 2^31, so a lock on an even newer position wraps around to a huge distance, and is ignored.
     select max(h.distance) into held
     from (
         select mod(mod(last - l.objid::bigint, 2147483648) + 2147483648, 2147483648) as distance

@@ -65,7 +65,8 @@ func (s *Store) NoteArchive(ctx context.Context, actor string, r ArchivedRange) 
 	return position, nil
 }
 
-// ErasureReceipt returns evidence.Keys.Receipt for a file that NoteArchive has noted, signed if the store has a key.
+// ErasureReceipt returns a statement that an erasure wrote the archive file with the given checksum, signed if the
+// store has a key (see evidence.Keys.Receipt). The file must have been recorded with NoteArchive.
 func (s *Store) ErasureReceipt(file Digest) (receipt string, err error) {
 	var keys evidence.Keys
 	if s.KeyFile != "" {

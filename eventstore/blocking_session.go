@@ -43,9 +43,8 @@ func (h *Holder) String() string {
 	return name
 }
 
-// A transaction that appends shares an advisory lock on the last position at that moment
-// (leat_core.fence). If there are several, the query finds the transaction that took its lock
-// first.
+// openAppendSQL finds the open transaction that began appending to the log first. It reads pg_locks: before its first
+// append, each transaction takes a shared advisory lock on the log's latest position (leat_core.fence).
 const openAppendSQL = `-- eventstore.openAppend
 select coalesce(l.pid, 0),
        coalesce(a.usename, x.owner, ''),

@@ -39,7 +39,7 @@ const canonicalColumns = `e.position,
        e.payload,
        e.message_ranges`
 
-// The columns of canonicalColumns.
+// Indexes of the event columns, in the order in which canonicalColumns selects them.
 const (
 	positionColumn = iota
 	atColumn

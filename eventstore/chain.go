@@ -52,7 +52,8 @@ const (
 	blockEvents = 1024
 )
 
-// blockHasher makes the digests of blocks. It gets the events in order.
+// blockHasher computes one digest per block, a run of consecutive events in the hash chain. Events must be added in log
+// order.
 type blockHasher struct {
 	hasher hasher
 	events int64 // events in the current block
@@ -71,7 +72,7 @@ func (b *blockHasher) addLeaf(row [][]byte, leaf tlog.Hash) {
 	b.events++
 }
 
-// end returns the block, which ends at a position, and begins the next block.
+// end finishes the current hash chain block at the given position, returns it with its digest, and starts a new one.
 func (b *blockHasher) end(to Position) Block {
 	block := Block{To: to, Events: b.events, Digest: b.hasher.sum()}
 	b.events = 0

@@ -1,5 +1,5 @@
--- Returns the channel that has this name now. With kind, it must be of that kind. field is the field
--- of the request with the name, for the error.
+-- Returns the existing channel with this name, or raises an error. If kind is given, the channel must be of that kind.
+-- The parameter field names the request field to report in the error.
 create function leat_core.live_channel(name text, field text default '', kind text default null) returns leat.channels
 language plpgsql stable set search_path = '' as $$
 declare

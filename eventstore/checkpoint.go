@@ -96,7 +96,7 @@ type SignedCheckpoint struct {
 	Digest      string   // of the seal that has its root; "" if there is none
 	Consistency [][]byte // RFC 6962 consistency proof from the size that was asked for
 	SinceTo     Position // the last position covered by the older tree of the consistency proof
-	Keys        []string // this broker's public keys; with a checkpoint, repeated under its origin (the log's name)
+	Keys        []string // this broker's public keys; if there is a checkpoint, also listed under the log's name
 
 	parsed evidence.Checkpoint
 }

@@ -1,16 +1,17 @@
--- A partition is closed when all its events are settled and a whole partition lies between it and the
--- one for new events. The others are active. This file closes partitions, and reads them for lookup.sql.
+-- A log partition is closed once no open transaction can add events to it, and a whole partition lies between it and
+-- the one that receives new events. The others are active. This file closes partitions, and reads them for lookup.sql.
 --
--- A reader opens one partition at a time, with a plan for its bounds. It does so in a subtransaction
--- that it rolls back (LE000), which releases the locks of the partition and its indexes. The caller's
--- statement keeps its lock on leat.events, so no partition can leave meanwhile.
+-- A reader opens one partition at a time, with a query plan for its bounds. It does so in a subtransaction, which it
+-- rolls back by raising and catching SQLSTATE LE000, to release the locks on the partition and its indexes. The
+-- caller's statement keeps its lock on leat.events, so no partition can be dropped meanwhile.
 --
--- The parameter active is leat_core.active_from() as the caller's plan has it.
+-- The parameter active is the position where the active partitions begin: the value of leat_core.active_from() when the
+-- caller's statement was planned.
 
--- Marks as closed the old log partitions that can get no more events, and returns their number. What it stores follows
--- from the partitions alone, so it also catches up with those that were dropped, compacted or attached again. Like
--- leat_core.make_partitions, it waits for no transaction, and none waits for it. With a budget, it begins no further
--- partition after that time, and leaves the newer ones to the next call.
+-- Marks as closed the old log partitions that can get no more events, and returns their number. The metadata it stores
+-- is derived from the partitions alone, so it also corrects the entries of partitions that were dropped, compacted or
+-- reattached. It waits for no transaction, and blocks none. Once the optional time budget is spent, it leaves the
+-- remaining, newer partitions to the next call.
 create function leat_core.close_partitions(budget interval default null) returns integer
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -139,8 +140,8 @@ language sql stable as $$
     select u.low, u.high, null from leat_core.unlisted_range(active) u where u.high > after
 $$;
 
--- Returns one row for each position, in their order; it is all null if there is no such event. Neighbours
--- in one partition share a plan. The positions may also be in active partitions.
+-- Returns the event at each given position, in input order, or a row of nulls if there is none. Consecutive positions
+-- in the same partition share one query plan. The positions may also be in active partitions.
 create function leat_core.closed_events(places bigint[]) returns setof leat.events
 language plpgsql stable rows 1 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 declare
@@ -235,8 +236,8 @@ begin
 end
 $$;
 
--- Returns the events of a channel after a position that name a message, in order. It ends after the first
--- one of another kind than skip.
+-- Returns, in order, a channel's events after a position that refer to the given message. It stops after the first
+-- event whose kind differs from the parameter skip.
 create function leat_core.closed_mentions(channel integer, message bigint, after bigint, skip leat.event_kind, active bigint) returns setof leat.events
 language plpgsql stable rows 1 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 declare
@@ -306,7 +307,8 @@ begin
 end
 $$;
 
--- Returns a stream's events whose first offset is in [first, upto), in any order.
+-- Returns a stream's events from the closed (no longer written) log partitions, in any order. An event can hold several
+-- messages, and is included if the offset of its first message is in [first, upto).
 create function leat_core.closed_stream_events(channel integer, first bigint, upto bigint, active bigint) returns setof leat.events
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 begin

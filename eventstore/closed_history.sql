@@ -1,6 +1,7 @@
 -- Reads a message's history (queries/history.go) from closed partitions, in the same way as closed.sql.
 
--- Returns the batch events of a channel from after to upto in order, up to the first one that names a message.
+-- Returns a channel's batch events (those with a list of message IDs) in (after, upto], in order. It reads closed
+-- partitions, and stops at the first event that lists the given message, not counting erasures and republishes.
 create function leat_core.closed_batches(channel integer, message bigint, after bigint, upto bigint, active bigint) returns setof leat.events
 language plpgsql stable rows 10 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 declare
@@ -21,8 +22,9 @@ exception
 end
 $$;
 
--- Returns the events of a channel in the index events_late that name a message. After the partition in which the
--- message has left its queue, it looks only at the next one, where its circuit may still name it.
+-- Searches closed partitions, through the index events_late, for a channel's events that refer to a message. The search
+-- stops one partition after the one in which the message left its queue, since a circuit breaker event may still refer
+-- to it there.
 create function leat_core.closed_late(channel integer, message bigint, active bigint) returns setof leat.events
 language plpgsql stable rows 10 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 declare

@@ -32,7 +32,8 @@ type compaction struct {
 	carried  []tree.Stored    // contents of the dropped log.resealed events, to be appended again
 }
 
-// replacement is a row of leat_core.plan_compaction.
+// replacement describes a compacted partition to build: its position range and the events that it keeps. It is a row of
+// leat_core.plan_compaction.
 type replacement struct {
 	Low, High Position
 	Positions []int64 // positions of the events to keep, in order
@@ -138,7 +139,8 @@ func (c *compaction) verify(ctx context.Context) error {
 // letters a day would keep every partition of the log alive.
 const mergeEvents = 10_000
 
-// merged returns the replacements that have events, with small ones joined unless a partition remains between them.
+// merged returns the compacted partitions to create. It omits empty ones, and merges a small one with the next unless a
+// partition that is not being replaced lies between them.
 func (c *compaction) merged() (tables []replacement) {
 	for _, part := range c.parts {
 		if len(part.Positions) == 0 {
@@ -194,7 +196,8 @@ func (c *compaction) stagePartition(ctx context.Context, part replacement) error
 			}
 			d.add(&b, last, row) // any fault is left for verification to report
 			rest = rest[1:]
-			// An archive file ends at a block boundary, and must contain whole Merkle segments.
+			// Avoid ending a hash chain block inside a Merkle tree segment: archive files are split at block
+			// boundaries, and must contain whole segments.
 			s := d.segments.At(last)
 			if len(rest) == 0 || (b.events >= sealEvents || b.bytes >= sealBytes) && (s == nil || Position(rest[0]) > s.To) {
 				c.next.Kept, b.bytes = append(c.next.Kept, b.end(last)), 0
@@ -218,10 +221,11 @@ from (
 where coalesce(e.before, 0) < 4194304
 order by e.position`
 
-// copyEvents copies the events at the first positions, up to some megabytes, and visits each.
+// copyEvents copies the events at the given positions into table, and calls visit for each. It stops after about 4 MiB,
+// so it may copy only a prefix.
 //
-// FREEZE makes the rows visible to all snapshots. Otherwise a reader whose snapshot is older than
-// this transaction would find the new partition empty.
+// COPY FREEZE makes the rows visible to all snapshots. Otherwise a reader whose snapshot is older than this transaction
+// would find the new partition empty.
 func (c *compaction) copyEvents(ctx context.Context, table string, positions []int64, visit func(row [][]byte) error) error {
 	rows, err := c.tx.Query(ctx, keptEventsSQL, pgx.QueryExecModeCacheDescribe, pgx.QueryResultFormats{pgx.BinaryFormatCode},
 		positions, positions[0], positions[len(positions)-1])
@@ -254,8 +258,8 @@ func (c *compaction) copyEvents(ctx context.Context, table string, positions []i
 const dropLogSQL = `-- eventstore.dropLog
 select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
 
-// A snapshot backfill runs transactions back to back, each of which uses the log for longer than the swap's lock
-// timeout. Taking this lock pauses them.
+// pauseSnapshotsSQL takes the lock that pauses the backfill of view snapshots. A backfill runs long transactions on the
+// log back to back, so swapping in the compacted partitions would otherwise keep hitting its lock timeout.
 const pauseSnapshotsSQL = `-- eventstore.pauseSnapshots
 select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('snapshots'), 1)`
 

@@ -79,7 +79,8 @@ func TestCompactionKeepsWhatIsNeeded(t *testing.T) {
 	}
 }
 
-// A trickle of messages that stay must not keep a table for each partition that the log has ever had.
+// Compaction merges small partitions. Otherwise a few long-lived messages in each would keep every partition's table
+// from being dropped.
 func TestCompactionMergesSmallPartitions(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
@@ -204,8 +205,8 @@ func TestCompactionUnderOldSnapshot(t *testing.T) {
 	}))
 }
 
-// keptShare publishes batches of 100 messages to a queue, keeps one of each as a dead letter or in a
-// stream, and returns the size of their partition after retention as a percentage.
+// keptShare publishes batches of 100 messages to a queue, and keeps one message per batch, as a dead letter or in a
+// stream. It returns the partition's size after retention, as a percentage of its size before.
 func keptShare(t testing.TB, pool *pgxpool.Pool, keep string, batches, size int) float64 {
 	t.Helper()
 	ctx := context.Background()
@@ -258,7 +259,8 @@ func BenchmarkCompaction(b *testing.B) {
 	}
 }
 
-// Versions survive, of trimmed keys and of messages from before the stream was versioned.
+// Compaction preserves per-key stream versions, including those of keys whose messages were trimmed, and of messages
+// published before versioning was enabled.
 func TestCompactionKeepsVersions(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)

@@ -9,7 +9,8 @@ import (
 	"leat/eventstore"
 )
 
-// The proofs of kept events survive the retention of their neighbours, and of the records of their erasures.
+// Events that retention keeps can still be proven after it drops the events around them, including those that recorded
+// their erasures.
 func TestProofsSurviveRetention(t *testing.T) {
 	t.Parallel()
 	for name, sealed := range map[string]bool{"sealed": true, "first sealed later": false} {

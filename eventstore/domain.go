@@ -141,10 +141,10 @@ func ParseMessageID(s string) (MessageID, error) { return domain.ParseMessageID(
 // ParseLinkID parses the result of String, as strictly as ParsePosition.
 func ParseLinkID(s string) (LinkID, error) { return domain.ParseLinkID(s) }
 
-// ParseOffset parses the result of String, as strictly as ParsePosition.
+// ParseOffset parses an offset. It accepts only the exact form that Offset.String produces.
 func ParseOffset(s string) (Offset, error) { return domain.ParseOffset(s) }
 
-// ParseStreamPosition parses the result of String, as strictly as ParsePosition.
+// ParseStreamPosition parses a stream position. It accepts only the exact form that StreamPosition.String produces.
 func ParseStreamPosition(s string) (p StreamPosition, err error) {
 	return domain.ParseStreamPosition(s)
 }

@@ -51,7 +51,7 @@ left join pg_catalog.pg_stat_activity a on a.pid = u.pid
 order by a.xact_start
 limit 1`
 
-// inUse returns the error that names the oldest of the transactions.
+// inUse returns an error that identifies the oldest of the open transactions that block an exclusive table lock.
 func inUse(ctx context.Context, pool session, open []*usage) error {
 	var (
 		oldest int
@@ -86,7 +86,8 @@ type session interface {
 	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
 }
 
-// exclusive is Exclusive, also within a transaction: then each attempt is a savepoint.
+// exclusive implements Exclusive. It also accepts a transaction instead of a pool, in which case each attempt to get
+// the locks runs in a savepoint.
 func exclusive(ctx context.Context, pool session, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
 	end := time.Now().Add(wait)
 	for {

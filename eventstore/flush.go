@@ -14,7 +14,8 @@ func (s *Store) DurablePosition(ctx context.Context) (Position, error) {
 	return s.flush(ctx, &s.durable, false)
 }
 
-// ReplicatedPosition is DurablePosition, but also waits for synchronous standbys, as a publish does.
+// ReplicatedPosition returns a position up to which no append is still open and the log is on disk. Unlike
+// DurablePosition, it also waits for synchronous standbys, as a publish does.
 func (s *Store) ReplicatedPosition(ctx context.Context) (Position, error) {
 	return s.flush(ctx, &s.replicated, true)
 }

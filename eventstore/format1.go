@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Seals of format 1 digest payloads and headers themselves rather than their checksums, and know
-// some kinds by other names. They are verified in that form, so that a digest noted at the time
-// still proves the events. An erasure makes this impossible for its block. So before the first
-// erasure, log.resealed events record the digests of all intact blocks in the current form.
+// In schema format 1, the hash chain covered payloads and headers directly rather than their digests, and some event
+// kinds had other names. Its seals are still verified that way, so that a digest saved back then still proves the
+// events. That becomes impossible for a block of events once one of them is erased. So before the first erasure, all
+// intact blocks are rehashed in the current form, and log.resealed events record the new digests.
 
 const format1EndSQL = `-- eventstore.format1End
 select coalesce(max(f.last_position), 0) from leat.format1_log f`
@@ -124,8 +124,8 @@ limit 16`
 const appendResealedSQL = `-- eventstore.appendResealed
 select leat_core.append('log.resealed', null, 'leat', '{}', $1)`
 
-// resealTx appends a log.resealed event for the next seals, and reports whether there were any.
-// If two sessions do this at once, the first event counts.
+// resealTx rehashes the next batch of format 1 hash chain seals, and records the new digests in a log.resealed event.
+// It reports whether there were any such seals. If two sessions do this at once, the first event wins.
 func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
 	rows, err := tx.Query(ctx, notResealedSQL)
 	if err != nil {

@@ -26,8 +26,8 @@ type Head struct {
 	moved   chan struct{} // closed when the readable end of the log moves
 }
 
-// NewHead makes the head of the store's log. The notifier tells it of commits. Wait works
-// only while Run runs.
+// NewHead returns a Head, which tracks the readable end of the store's log and learns of commits from the notifier.
+// Wait works only while Run is running.
 func NewHead(store *Store, notifier *Notifier) *Head {
 	h := &Head{store: store, notifier: notifier, poked: make(chan struct{}, 1), moved: make(chan struct{})}
 	notifier.Follow(h.poke)

@@ -14,7 +14,7 @@ import (
 type ImportedLog struct {
 	Begin, End ChainPoint // the ends of the hash chain, from the archive's manifest
 	Format1End Position   // hash chain seals up to this position use the hashing of format 1; 0: none
-	SealEnds   []Position // where the seals before End that lack an archived log.sealed event end, if known
+	SealEnds   []Position // end positions, if known, of seals before End whose log.sealed event was not archived
 	Seals      []Seal     // the hash chain seals for SealEnds and End, if the archive has them
 	// Guessed lists the channels whose ids the archive does not state, by position.
 	Guessed []GuessedChannel
@@ -25,8 +25,9 @@ type ImportedLog struct {
 const markFormat1SQL = `-- eventstore.markFormat1
 insert into leat.format1_log (last_position) select $1::bigint where $1::bigint > 0`
 
-// VerifyTx completes the chain of the imported events and returns its faults. It corrects guessed
-// channel ids where the seals reveal the right ones.
+// VerifyTx completes the hash chain of the imported events, verifies it and returns its faults. Old archives lack
+// channel IDs, so the import guesses them. VerifyTx corrects those guesses where the sealed digests reveal the right
+// IDs.
 func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, error) {
 	if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
 		return nil, err
@@ -112,8 +113,8 @@ func insertSeal(ctx context.Context, tx pgx.Tx, seal Seal) error {
 	return err
 }
 
-// resealRange recomputes the seals for the range of whole. A seal ends at each position in ends, and whenever it is
-// full.
+// resealRange recomputes the hash chain over the given seal's range, possibly as several seals. It ends a seal at each
+// position in ends, and whenever one reaches the size limit.
 func resealRange(whole Seal, ends []Position, rows rowSource, erased erasures, format1 bool) (seals []Seal, err error) {
 	last := Seal{To: whole.From - 1, Digest: whole.Previous}
 	for _, end := range append(slices.Clip(ends), whole.To) {

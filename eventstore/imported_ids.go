@@ -15,7 +15,8 @@ import (
 // candidate IDs until the events hash to the sealed digest. It finds the end positions of the last seals, which these
 // archives also lack, in the same way.
 
-// GuessedChannel is a channel that was imported with the next free id.
+// GuessedChannel is an imported channel whose ID is missing from the archive, so it was provisionally given the next
+// free one.
 type GuessedChannel struct {
 	ID    ChannelID
 	First Position // position of the channel's first event
@@ -106,7 +107,9 @@ func (s *sealSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 	})
 }
 
-// try tries ID gaps before the channels in guessed[first:end], and keeps them if the seal then matches.
+// try searches for skipped channel IDs. It inserts the given number of gaps, each of up to widest IDs, before channels
+// in guessed[first:end]. It keeps the first combination that reproduces the seal's digest, and reports whether it found
+// one.
 func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
 	if gaps == 0 {
 		return s.matches()
@@ -130,7 +133,8 @@ func (s *sealSearch) shift(first int, by ChannelID) {
 	}
 }
 
-// split tries additional seal boundaries before a position, and keeps them if the last seal then matches.
+// split guesses where missing hash chain seals ended. It tries placements of the given number of extra boundaries
+// before a position, keeps the first that reproduces the known seal's digest, and reports whether it found one.
 func (s *sealSearch) split(more int, before Position) bool {
 	if more == 0 {
 		return s.matches()
@@ -156,7 +160,8 @@ func (s *sealSearch) matches() bool {
 	return err == nil && (last.Digest == s.seal.Digest || slices.Equal(last.Blocks, s.seal.Blocks))
 }
 
-// renumbered is a rowSource for the loaded rows, with the ids that are being tried.
+// renumbered visits the loaded event rows, with their guessed channel IDs replaced by the candidates being tried. It is
+// a rowSource.
 func (s *sealSearch) renumbered(after, to Position, limit int, visit func([][]byte) error) error {
 	index := func(after Position) int {
 		return sort.Search(len(s.rows), func(i int) bool { return Position(binary.BigEndian.Uint64(s.rows[i][positionColumn])) > after })

@@ -38,10 +38,10 @@ language sql immutable as $$
     select hashint8(id / 64)
 $$;
 
--- Returns the index entries of the events in [low, high), in any order, optionally only for the given positions. A
--- channel's term is its id. Copies also have the terms of their origins, and events that an erasure may have to edit
--- have the terms of their messages. Projection errors, which may quote any message, have the term 0. Like
--- leat_core.walk, it releases its partition locks.
+-- Computes the key index entries of the events in [low, high), in any order, optionally only for the given positions.
+-- Each entry lists an event under a term (numeric search key). A channel's term is its ID. Copies are also listed under
+-- their original messages, and events that an erasure may have to edit under the messages they refer to. Projection
+-- errors, which may quote any message, are listed under term 0. Like leat_core.walk, it releases its partition locks.
 -- kinds: arrives + fails + message.discarded + message.redriven + projection.failed + projection.retried + projection.skipped
 create function leat_core.entries_in(low bigint, high bigint, positions bigint[] default null, out entries bigint[])
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan
@@ -79,7 +79,7 @@ exception
 end
 $$;
 
--- Returns the entries of a long range of the log, in any order.
+-- Computes the key index entries for a long range of the log from its events, in any order.
 create function leat_core.logged_entries(low bigint, high bigint) returns setof bigint
 language sql stable as $$
     select unnest(leat_core.entries_in(lower(p), upper(p))) from unnest(leat_core.parts(low - 1, high - 1)) p

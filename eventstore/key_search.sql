@@ -1,8 +1,8 @@
--- How statements find events through the key index (key_index.sql).
+-- These functions find events through the key index (key_index.sql).
 --
--- The functions return pieces of the log, from the position first to last. A piece with positions has no matching event
--- apart from these. A piece without is not indexed, and the caller has to scan it. Either way the caller checks its own
--- conditions, because different keys may have the same term.
+-- They return log ranges as (first, last, positions). For an indexed range, positions lists the only events that can
+-- match. If it is null, the range is not indexed, and the caller must scan it. Either way the caller must recheck its
+-- conditions, because different keys may have the same hash.
 
 -- Looks up terms (search key hashes) in [low, high). Returns log ranges that cover it, in any order: indexed ones with
 -- their candidate positions, and others for the caller to scan. This suits many terms with few events each.
@@ -46,9 +46,10 @@ begin
 end
 $$;
 
--- Searches by dedup id, routing key or channels, ignoring null or empty conditions. Returns the first subrange from low
--- to high, or the last if backwards, with its candidate positions if it is indexed. The parameter enough limits these
--- positions, which are in search order and lie in a few partitions. Without any condition, it returns the whole range.
+-- Does one step of a key index search by dedup id, routing key or channels, ignoring null or empty conditions. Returns
+-- the part of [low, high] that the step covers, starting at low, or at high if backwards. If that part is indexed, it
+-- also returns the candidate positions, in search order and from only a few partitions. The parameter enough limits
+-- their number. Without any condition, it returns the whole range.
 create function leat_core.search_index(
     routing_key text, dedup_id text, channels integer[], low bigint, high bigint, backwards boolean, enough integer,
     out first bigint, out last bigint, out positions bigint[]
@@ -109,7 +110,7 @@ create function leat_core.search_span(
     span leat.key_spans, terms integer[], channels integer[], within int8range, backwards boolean, most integer,
     out searched int8range, out positions bigint[]
 )
-language plpgsql stable as $$ -- runs under its callers' settings
+language plpgsql stable as $$ -- no SET clause: inherits the caller's planner settings and search path
 declare
     term    integer;
     entries bigint[];
@@ -154,7 +155,7 @@ $$;
 
 -- Returns the span (indexed log range) that covers a position, or null.
 create function leat_core.key_span_at(place bigint) returns leat.key_spans
-language plpgsql stable as $$ -- runs under its callers' settings
+language plpgsql stable as $$ -- no SET clause: inherits the caller's planner settings and search path
 declare
     span leat.key_spans;
 begin
@@ -166,7 +167,7 @@ $$;
 -- Returns the first index entries of a term (search key hash) within part of a span (indexed log range), or the last
 -- ones if backwards. If the limit most is null, returns all.
 create function leat_core.term_entries(span leat.key_spans, term integer, within int8range, backwards boolean, most integer) returns bigint[]
-language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- inherits its other settings from the caller
+language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- inherits the search path and other planner settings
 declare
     low     bigint := greatest(lower(within), (span.high - 1) & -268435456);
     high    bigint := least(upper(within), span.high) - 1;
@@ -174,7 +175,7 @@ declare
     highest bigint := leat_core.key_entry(term, high, 255);
     page    leat.key_pages;
     id      bigint := span.low;
-    since   bigint; -- since and upto bound the last entries of the index pages still to be read
+    since   bigint; -- the index pages still to read are those whose last entry is in [since, upto]
     upto    bigint;
     got     bigint[] := '{}';
 begin

@@ -11,7 +11,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// The table of kinds has a row for each kind of the database, with its effect in leat.effects.
+// kinds.Table lists every event kind in the database, and agrees with leat.effects on how each changes a message's
+// state and attempt count.
 func TestKinds(t *testing.T) {
 	t.Parallel()
 	type effect struct {

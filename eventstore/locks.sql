@@ -79,11 +79,11 @@ language sql immutable as $$
     select (append_lock >> 10) & 1023
 $$;
 
--- Reports whether the transaction may take so many more append locks, and counts them if so. It may have
--- 1,024, which is enough for any one queue. Beyond that it locks whole channels instead, with at most 1,024
--- further locks. So no transaction can fill PostgreSQL's lock table.
+-- Reports whether the transaction may take the wanted number of additional per-key append locks, and if so adds them to
+-- its count. The limit is 1,024, which is enough for any one queue. Beyond that it locks whole channels instead, with
+-- at most 1,024 further locks. So no transaction can fill PostgreSQL's lock table.
 --
--- The count is in a local setting. The planner inlines this function and leat_core.try_append_lock.
+-- The count is kept in a transaction-local setting. The planner inlines this function and leat_core.try_append_lock.
 create function leat_core.room_for_locks(wanted integer) returns boolean
 language sql as $$
     select case when leat_core.counted_locks() + wanted <= 1024
@@ -116,8 +116,9 @@ begin
 end
 $$;
 
--- Takes an append lock, unless another transaction holds it. room is the result of leat_core.room_for_locks,
--- if the caller has asked for many locks at once.
+-- Tries to take a per-key append lock without waiting, and returns whether it succeeded. If room is false, the
+-- transaction has too many locks, so it tries the channel-wide lock instead. A caller that takes many locks can compute
+-- room once with leat_core.room_for_locks.
 create function leat_core.try_append_lock(number integer, room boolean default leat_core.room_for_locks(1)) returns boolean
 language sql as $$
     select case
@@ -128,7 +129,8 @@ language sql as $$
 $$;
 
 -- Takes per-key append locks by their numbers, which are distinct and sorted. If wait is false, returns those that
--- another transaction holds, or null. room is the result of leat_core.room_for_locks.
+-- another transaction holds, or null. The parameter room says whether the transaction can afford that many more locks
+-- (leat_core.room_for_locks).
 create function leat_core.take_append_locks(locks integer[], wait boolean, room boolean default null, out refused integer[])
 language plpgsql as $$
 declare

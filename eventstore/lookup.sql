@@ -1,9 +1,9 @@
--- How statements find events without opening the whole log. PostgreSQL locks every partition that it
--- cannot exclude while it plans, and a cached plan cannot exclude any by its parameters.
+-- These functions find events without locking every partition of the log. PostgreSQL locks each partition that it
+-- cannot prune at planning time, and a cached plan cannot prune any by its parameters.
 --
--- So each function here has two branches. The active partitions are behind a constant, and are read
--- through the caller's cached plan: the planner inlines these functions. Closed partitions are left to
--- closed.sql. While the log has none, the planner removes that branch.
+-- So each function has two branches. Active (recent) partitions are selected by a constant lower bound, and are read
+-- through the caller's cached plan, because the planner inlines these functions. Closed (finished) partitions are read
+-- by the functions in closed.sql. While the log has none, the planner removes that branch.
 --
 -- Arguments must not contain subqueries or volatile calls, which would prevent the inlining.
 
@@ -38,8 +38,8 @@ language sql stable rows 1 as $$
     where leat_core.active_from() > 1 and place < leat_core.active_from() and e.position is not null
 $$;
 
--- Returns the content of messages: exactly one row for each position, in their order, so that callers
--- can put it beside their arrays with "rows from". A row is all null if the log has no such event.
+-- Returns the content of the messages at the given positions: exactly one row each, in input order, so that callers can
+-- zip the result with their arrays using ROWS FROM. A row is all null if the log has no such event.
 create function leat_core.contents_at(places bigint[])
 returns table (at timestamptz, channel_id integer, content_type text, headers jsonb, payload bytea, causes jsonb)
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
@@ -78,7 +78,8 @@ language sql stable as $$
     limit 1
 $$;
 
--- Returns the events of some kinds and channels after a position that are in the index events_rare, in any order.
+-- Returns the events of the given kinds and channels after a position, in any order. It finds only the infrequent
+-- events that the partial index events_rare covers.
 create function leat_core.rare_events(kinds leat.event_kind[], channels integer[], after bigint) returns setof leat.events
 language sql stable as $$
     select * from leat_core.closed_rare(kinds, channels, after, leat_core.active_from()) where leat_core.active_from() > 1 and after < leat_core.active_from()

@@ -36,7 +36,7 @@ begin
 end
 $$;
 
--- Parses a filter from the API, whose JSON may have what jsonb cannot hold.
+-- Casts a filter from the API to jsonb, and raises a validation error if jsonb cannot represent its JSON.
 create function leat_core.parsed_match(given text) returns jsonb
 language plpgsql immutable strict set search_path = '' as $$
 begin

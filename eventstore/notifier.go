@@ -126,7 +126,8 @@ func (n *Notifier) Follow(poke func()) {
 	n.followers = append(n.followers, poke)
 }
 
-// Committed reports a commit of this broker. channels have new messages; there may be none.
+// Committed tells the notifier that this broker has committed a transaction. The arguments are the channels that got
+// new messages, if any.
 func (n *Notifier) Committed(channels ...ChannelID) {
 	n.Heard(channels...)
 	n.mu.Lock()
@@ -276,7 +277,8 @@ type callers struct {
 	count int
 }
 
-// crowd counts a notification. It reports whether there are now too many.
+// crowd counts a NOTIFY from a SQL caller, and reports whether their rate has just reached the threshold for switching
+// to polling.
 func (c *callers) crowd() bool {
 	if time.Since(c.began) > crowdWithin {
 		*c = callers{began: time.Now()}
@@ -285,15 +287,16 @@ func (c *callers) crowd() bool {
 	return c.count == crowd
 }
 
-// lookOften switches polls and streams to fast polling, so that SQL callers need not notify.
+// lookOften makes waiting queue and stream readers check the database frequently for a while, so that applications that
+// publish through SQL can skip NOTIFY.
 func (n *Notifier) lookOften() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.crowded = time.Now().Add(n.config.CrowdLasts)
 }
 
-// due returns whether SQL callers need not notify, and the channels that other brokers have
-// to hear of now.
+// due reports whether the broker is in fast polling mode, in which SQL callers can skip NOTIFY. It also dequeues the
+// channels whose new messages must now be announced to other brokers.
 func (n *Notifier) due(now, told time.Time) (crowded bool, channels []ChannelID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

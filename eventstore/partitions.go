@@ -42,7 +42,7 @@ func (s *Store) ExtendLog(ctx context.Context) error {
 	return err
 }
 
-// tendPartitions is MakePartitions with the time limit closeFor.
+// tendPartitions creates missing log partitions, and then spends up to about closeFor marking finished ones as closed.
 func (s *Store) tendPartitions(ctx context.Context) error {
 	if err := s.ExtendLog(ctx); err != nil {
 		return err

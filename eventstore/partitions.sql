@@ -44,8 +44,8 @@ begin
     -- begins. The positions already used in the dropped partition stay uncovered.
     select coalesce(max(p.high), (select max(l.high) from leat.partitions l), 1),
         case when not bool_or(next_ >= p.low and next_ < p.high) then min(p.low) filter (where p.low > next_) end,
-        -- The partition created by a restore may already cover the range, but ending it early by age needs another
-        -- partition to switch to.
+        -- Keep a spare partition even if the current one, created by a restore, already covers enough positions: an
+        -- age-based rollover needs a partition to switch to.
         greatest(next_ + ahead * size - 1, min(p.high) filter (where ahead > 1))
     into upper, ends, reach
     from leat_core.open_partitions() p

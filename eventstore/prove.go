@@ -100,7 +100,8 @@ func errUnprovable(err error) error {
 	return NewError(Internal, "The log differs from its seals (see leat verify --chain): %v.", err)
 }
 
-// prover reads the tree of one size from the database, an archive, or both. It is a tlog.HashReader.
+// prover builds proofs against the Merkle tree as it was at a given size, reading from the database, an archive, or
+// both. It is a tlog.HashReader.
 type prover struct {
 	ctx  context.Context //nolint:containedctx // ReadHashes cannot take one
 	tx   pgx.Tx          // nil: there is only the archive
@@ -154,7 +155,8 @@ func (p *prover) ReadHashes(indexes []int64) (hashes []tlog.Hash, err error) {
 	return hashes, nil
 }
 
-// consistency proves that the tree begins with the tree of an older size. It returns nil if there is no such proof.
+// consistency returns the proof that the current Merkle tree extends the older tree of the given size, or nil if there
+// is no such proof.
 func (p *prover) consistency(since int64) ([][]byte, error) {
 	if since <= 0 || since >= p.size {
 		return nil, nil
@@ -201,7 +203,8 @@ func bytesOf(hashes []tlog.Hash) (list [][]byte) {
 	return list
 }
 
-// hashGroups is like the package-level hashGroups, but also reads events from the archive.
+// hashGroups loads and hashes the events that a segment needs to compute the Merkle hashes around the given leaves. It
+// reads from the database or the archive.
 func (p *prover) hashGroups(s *tree.Segment, leaves []int64) error {
 	s.Forget()
 	return p.eachEvent(groupsOf(s, leaves), func(Position) *tree.Segment { return s }, func(e *provable) { s.Hash(&e.Event) })

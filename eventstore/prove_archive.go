@@ -22,7 +22,8 @@ type ArchivedLog interface {
 	SegmentOfLeaf(index int64) (*tree.Segment, error)
 	// LastSigned returns the last segment that has a checkpoint.
 	LastSigned() (*tree.Segment, error)
-	// Declaration returns the channel.declared event of the channel that had a name at a position.
+	// Declaration returns the position of the channel.declared event of whichever channel had the given name at the
+	// given position.
 	Declaration(channel string, at Position) (Position, error)
 	// Record returns the position of the log.resealed event that records an erasure's change to a field.
 	Record(r *tree.Rewrite) (Position, error)

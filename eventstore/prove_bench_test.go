@@ -55,8 +55,8 @@ func BenchmarkProof(b *testing.B) {
 	b.ReportMetric(100*(after-before)/before, "%disk")
 }
 
-// BenchmarkSealCost publishes, polls and acks messages of 200 bytes in one session, and then seals
-// and signs them. It reports the time of that relative to the time of the traffic.
+// BenchmarkSealCost publishes, polls and acks 200-byte messages in one session, and then seals and signs the log. It
+// reports the time for sealing and signing relative to that for the messaging.
 func BenchmarkSealCost(b *testing.B) {
 	for _, batch := range []int{1, 100} {
 		b.Run("batch="+strconv.Itoa(batch), func(b *testing.B) {

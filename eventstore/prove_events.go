@@ -111,7 +111,8 @@ func (p *prover) add(e *provable) {
 	p.channels = append(p.channels, int32(e.channel))
 }
 
-// readContext adds the declarations of the channels, unless retention has dropped them, and the records of erasures.
+// readContext adds supporting events to the proof: the channels' declarations, unless retention has dropped them, and
+// the events that record changes made by erasures.
 func (p *prover) readContext() error {
 	positions, err := p.declarations()
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// leafOf follows docs/internals/architecture.md, without the product's code.
+// leafOf computes an event's Merkle leaf as docs/internals/architecture.md specifies, independently of Leat's
+// implementation.
 func leafOf(p *evidence.ProofEvent) []byte {
 	e, b := &p.Event, []byte{1}
 	number := func(n int64) { b = binary.BigEndian.AppendUint64(b, uint64(n)) }
@@ -97,8 +98,8 @@ func TestSecondLibrary(t *testing.T) {
 	}
 }
 
-// A verifier that knows a log only by the name of its origin accepts its checkpoints, with each key and after a restore. So
-// does one that has the key under the name in its file.
+// Checkpoints verify under either name of a signing key: the log's name (the checkpoint origin), or the name in the key
+// file. This holds for every key, and after a restore.
 func TestSignedUnderTheOrigin(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)

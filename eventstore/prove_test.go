@@ -195,7 +195,7 @@ func TestRedaction(t *testing.T) {
 	require.NotContains(t, dump, fmt.Sprintf("%x", between["data"].Salt))
 	require.NotContains(t, dump, fmt.Sprintf("%x", sha256.Sum256([]byte(*before["payload"].Text))))
 
-	// Without their salts, not even the true values verify.
+	// The erasure destroyed the salts, so even putting the original values back fails verification.
 	for _, change := range [][3]string{
 		{"7", `payload = '{"amount": 7}'`, `payload = null`},
 		{"7", `routing_key = 'key'`, `routing_key = ''`},

@@ -46,7 +46,7 @@ func (r *Replica) Pool() *pgxpool.Pool { return r.pool }
 // Close closes the connections to the standby.
 func (r *Replica) Close() { r.pool.Close() }
 
-// Ready reports whether the last Reach was successful. Otherwise, readers need not try.
+// Ready reports whether the standby caught up in the last call to Reach. If not, readers can skip the standby.
 func (r *Replica) Ready() bool { return r.ready.Load() }
 
 // Reach waits until the standby has replayed everything committed before the call. Call it before each query, and every
@@ -74,9 +74,10 @@ func (r *Replica) Reach(ctx context.Context) error {
 const localSQL = `-- eventstore.local
 select set_config('synchronous_commit', 'local', true)`
 
-// A standby that has replayed a marker also has all events up to the marker's position, and everything committed before
-// the marker's transaction began. Those events' transactions had released their locks when the position was read, so
-// they committed before the marker, and a standby replays in commit order.
+// markSQL writes a marker row with the position up to which no append is still open. A standby that has replayed the
+// marker has all events up to that position, and everything committed before the marker's transaction began. This holds
+// because those events' transactions had released their locks when the position was read, so they committed before the
+// marker, and a standby replays in commit order.
 const markSQL = `-- eventstore.mark
 with ended as (
     delete from leat.settled s
@@ -121,8 +122,8 @@ where s.broker = $1`
 
 var errBehind = errors.New("the standby has not replayed the last commits of the primary")
 
-// prepare waits until the server of a connection has replayed the last mark. The URL may lead to several
-// standbys, so each connection has to be asked.
+// prepare waits until the connection's standby has replayed the latest marker that Reach wrote on the primary. The URL
+// may lead to several standbys, so each connection is checked separately.
 func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err error) {
 	const known = "mark"
 	mark, replayed := r.mark.Load(), int64(0)

@@ -21,7 +21,7 @@ type Republish struct {
 	ChangedAt  time.Time // time of the last page or resume
 }
 
-// RepublishColumns are the columns of a leat.republishes r that Columns reads.
+// RepublishColumns is the SQL select list for a row of leat.republishes, aliased as r. Scan it into Republish.Columns.
 const RepublishColumns = `r.id,
        (select c.name from leat.channels c where c.id = r.source_id),
        (select c.name from leat.channels c where c.id = r.target_id),
@@ -42,7 +42,7 @@ const RepublishColumns = `r.id,
        r.started_at,
        r.changed_at`
 
-// Columns are the targets for RepublishColumns.
+// Columns returns the scan destinations for a row selected with RepublishColumns.
 func (r *Republish) Columns() []any {
 	return []any{
 		&r.ID, &r.Source, &r.Target, &r.From, &r.To, &r.Rate, &r.Messages, &r.Bytes, &r.Copies, &r.Dead, &r.Unroutable, &r.Gone,

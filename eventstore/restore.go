@@ -37,7 +37,8 @@ func (s *Store) NoticeRestore(ctx context.Context, starting bool) error {
 	return s.noticeRestore(ctx, s.pool, starting)
 }
 
-// NoticeRestoreOn is NoticeRestore on a new connection, which may lead to another server than the last one.
+// NoticeRestoreOn detects and handles a database restore, like NoticeRestore, over the given connection. Use it for a
+// new connection, which may have reached a different server.
 func (s *Store) NoticeRestoreOn(ctx context.Context, conn *pgx.Conn) error {
 	return s.noticeRestore(ctx, conn, false)
 }

@@ -2,15 +2,16 @@
 -- readers have seen. leat.identity identifies this database, and leat.home stores its identity at
 -- the last check.
 
--- Detects that the database was restored, copied or set back, and then begins a new epoch. Returns the
--- data of the log.restored event, or null. seen and seen_at name the last published message that the
--- calling broker knows of: its loss reveals a restored disk snapshot, which keeps the identity.
+-- Detects that the database was restored, copied or reverted to an earlier state, and then begins a new epoch. Returns
+-- the data of the log.restored event, or null. The parameters seen and seen_at identify the last published message that
+-- the calling broker knows of. Its loss reveals a restored disk snapshot, which leaves the database's identity
+-- unchanged.
 --
--- A new timeline counts as a restore, unless it is a lossless failover: commits waited for a standby,
--- this server was already running as a standby at the last commit, and a broker has lived through it.
+-- A new PostgreSQL timeline counts as a restore, unless it is a lossless failover: commits waited for a standby, this
+-- server was already running as a standby at the last commit, and a broker kept running throughout.
 --
--- A restored database counts as a copy, whose original may still run, unless it has taken the original's
--- place: a running broker has reached both at one address, or it was a streaming standby until the end.
+-- A restored database counts as a copy, whose original may still be running, unless it has replaced the original: a
+-- running broker has reached both at the same address, or it was a streaming standby until the end.
 create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null) returns jsonb
 language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare

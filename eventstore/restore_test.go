@@ -23,9 +23,9 @@ func one[T any](t *testing.T, db *pgxpool.Pool, sql string, args ...any) T {
 	return v
 }
 
-// A stream gets a new epoch if the database or its server is another one. This is also so
-// if the server was restored to an earlier state or promoted.
-// Offsets of an old epoch are valid up to the start of the next epoch.
+// A stream gets a new epoch (generation of its history) if the log has moved to a different database or server, or if
+// the server was promoted or restored to an earlier state. Offsets of an old epoch stay valid up to the start of the
+// next epoch.
 func TestNoticeRestore(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)

@@ -93,7 +93,7 @@ select p.what,
 from leat_core.log_pins($1) p
 order by p.pin`
 
-// State is LogState with the settings of this retention.
+// State returns the log's partitions, and what keeps this Retention from dropping each of them.
 func (r *Retention) State(ctx context.Context) (LogState, error) { return r.Store.LogState(ctx, r) }
 
 // LogState returns the partitions of the log, and what keeps each of them under the
@@ -110,7 +110,7 @@ func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, erro
 	return state.LogState, err
 }
 
-// step limits a logState to what the next compaction needs.
+// step holds options that make Store.logState load only what the next compaction needs.
 type step struct {
 	held    bool // a message still needs the oldest partition, so it cannot be dropped
 	digests int  // number of partitions whose chain digest is looked up
@@ -285,8 +285,8 @@ func (s *logState) expires(n int) bool { return n > 0 && s.Partitions[n-1].High 
 const wantCheckSQL = `-- eventstore.wantCheck
 update leat.archiver set wanted_to = $1 where wanted_to is distinct from $1`
 
-// droppableChecked limits a result of droppable to the events whose archive files have just been verified. If there are
-// none, it requests verification of the next files.
+// droppableChecked returns how many of the n otherwise droppable partitions have freshly verified archive files. If
+// dropping those would not advance the start of the log, it requests verification of the next files.
 func (r *Retention) droppableChecked(ctx context.Context, state *logState, n int) (int, error) {
 	checked := *state
 	if i := slices.IndexFunc(state.Partitions, func(p LogPartition) bool { return p.High > max(state.Begin, state.checkedTo+1) }); i >= 0 {

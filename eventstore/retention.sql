@@ -11,9 +11,9 @@ begin
 end
 $$;
 
--- Creates the table that leat_core.drop_log puts in the place of a partition, and returns its name.
--- The caller fills it in the same transaction, so no other session ever sees the grant. Until then the
--- table is neither a partition nor named like one, which keeps its rows out of the WAL tail.
+-- Creates a staging table that leat_core.drop_log later swaps in for a partition, and returns its name. The caller is
+-- granted access to fill it in the same transaction, so no other session ever sees that grant. Until the swap, the
+-- table is neither a partition nor named like one, so brokers that tail the WAL do not receive its rows.
 create function leat_core.stage_partition(low bigint, high bigint) returns text
 language plpgsql security definer set search_path = '' as $$
 declare

@@ -10,8 +10,8 @@ import (
 // postgresEpoch is 2000-01-01, in Unix microseconds.
 const postgresEpoch = 946_684_800_000_000
 
-// rowEvent is a row of canonicalColumns as the API shows it. Decoding reuses its memory, and shares
-// that of the row.
+// rowEvent decodes a database row of canonicalColumns into the API's form of an event. Each decode overwrites the
+// previous result, which also aliases the row's bytes.
 type rowEvent struct {
 	wire.Event
 	channel ChannelID
@@ -60,7 +60,7 @@ func number(value []byte) int64 {
 func timeOf(value []byte) time.Time { return time.UnixMicro(number(value) + postgresEpoch).UTC() }
 
 func setText(text *string, value []byte) {
-	if *text != string(value) { // most events repeat the text, and this saves the allocation
+	if *text != string(value) { // skip the allocation if the previous event had the same text, as most do
 		*text = string(value)
 	}
 }

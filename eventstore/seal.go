@@ -151,7 +151,7 @@ func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
 	return err
 }
 
-// rowSource visits events as readRange does.
+// rowSource calls visit with the raw columns of up to limit events in (after, to], in order.
 type rowSource func(after, to Position, limit int, visit func(row [][]byte) error) error
 
 func logRows(ctx context.Context, tx pgx.Tx) rowSource {

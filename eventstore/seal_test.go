@@ -36,7 +36,7 @@ func (c *chain) exec(sql string, args ...any) {
 	require.NoError(c.t, err)
 }
 
-// tamper runs a statement as a superuser that bypasses the trigger.
+// tamper runs a statement as a superuser, bypassing the trigger that makes the log append-only.
 func (c *chain) tamper(sql string, args ...any) {
 	c.t.Helper()
 	tx, err := c.pool.Begin(context.Background())

@@ -46,7 +46,7 @@ const lastSegmentSQL = `-- eventstore.lastSegment` + segmentColumns + `
 order by s.last_position desc
 limit 1`
 
-// queryStored runs a statement with segmentColumns.
+// queryStored runs a query that selects segmentColumns, and returns the rows as stored Merkle tree segments.
 func queryStored(ctx context.Context, db querier, sql string, args ...any) ([]tree.Stored, error) {
 	rows, err := db.Query(ctx, sql, args...)
 	if err != nil {
@@ -72,7 +72,8 @@ func queryStored(ctx context.Context, db querier, sql string, args ...any) ([]tr
 	})
 }
 
-// querySegments is queryStored that leaves out damaged segments. Their events then fail to verify.
+// querySegments runs a query for Merkle tree segments and decodes them. It omits damaged ones, whose events then fail
+// to verify.
 func querySegments(ctx context.Context, db querier, sql string, args ...any) (all tree.Segments, err error) {
 	list, err := queryStored(ctx, db, sql, args...)
 	for _, stored := range list {
@@ -91,7 +92,8 @@ from leat.channels c
 where (select count(*) from (select from leat.channels limit 1001) few) <= 1000
    or c.id in (select e.channel_id from leat.events e where e.position > $1 and e.position <= $2 order by e.position limit $3)`
 
-// channelNames returns at least the names of the channels of the first limit events of a range.
+// channelNames maps channel IDs to names for the events in (after, to], up to an optional limit of events. The result
+// may include other channels too.
 func channelNames(ctx context.Context, tx pgx.Tx, after, to Position, limit *int) (map[ChannelID]string, error) {
 	rows, err := tx.Query(ctx, channelNamesSQL, pgx.QueryExecModeCacheDescribe, after, to, limit)
 	if err != nil {
@@ -236,7 +238,8 @@ func hashGroups(ctx context.Context, tx pgx.Tx, s *tree.Segment, leaves []int64)
 	})
 }
 
-// groupsOf returns the events from which the hashes near some leaves are computed.
+// groupsOf returns the positions of all events in the same 16-leaf groups as the given leaves. Merkle hashes within a
+// group are not stored, and must be recomputed from these events.
 func groupsOf(s *tree.Segment, leaves []int64) (positions []Position) {
 	for _, index := range leaves {
 		if n := len(positions); n > 0 {
@@ -252,8 +255,8 @@ func groupsOf(s *tree.Segment, leaves []int64) (positions []Position) {
 // segmentPage is the most segments that ExportSegments returns.
 const segmentPage = 64
 
-// ExportSegments returns the first parts of the Merkle tree for the positions after after, up to and
-// including to, for an archive. They contain salts. The result is empty after the last one.
+// ExportSegments returns one page of the Merkle tree segments for the positions in (after, to], including their salts,
+// for an archive. An empty page means that there are no more.
 func (s *Store) ExportSegments(ctx context.Context, after, to Position) (page []json.RawMessage, err error) {
 	if err := s.sign(ctx); err != nil {
 		return nil, err

@@ -9,10 +9,10 @@ exception
 end
 $$;
 
--- Refuses work that takes a lock and then has to see everything that was committed before it. The
--- error is no serialization failure, because a retry would not help.
+-- Raises an error if the isolation level is stricter than read committed. This guards operations that take a lock and
+-- must then see all earlier commits. The error is not a serialization failure, because a retry would not help.
 create function leat_core.need_read_committed(work text) returns void
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$ -- no SET clause: inherits the caller's planner settings and search path
 begin
     if current_setting('transaction_isolation') in ('repeatable read', 'serializable') then
         raise exception '% requires the isolation level read committed, not %.', work, current_setting('transaction_isolation')

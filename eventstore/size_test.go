@@ -9,7 +9,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// The rate comes from the newest partitions that cover a day. Older ones do not count.
+// The log's daily growth rate is estimated from the newest partitions that together cover a day. Older ones do not
+// count.
 func TestLogSize(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

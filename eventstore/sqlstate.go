@@ -177,8 +177,8 @@ func unavailable(err error) *Error {
 	}
 }
 
-// exhausted says which resource the server has run out of, or returns "". Hints are translated, but the names
-// of settings in them are not.
+// exhausted describes which resource the server has run out of, or returns "". It matches only a setting's name in the
+// error's hint, because the rest of the hint may be localized.
 func exhausted(err error) string {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	switch {

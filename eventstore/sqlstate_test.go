@@ -9,8 +9,8 @@ import (
 	"leat/eventstore"
 )
 
-// If an upgrade has replaced the functions since a statement was planned, the caller can
-// repeat the call. Other internal errors do not change.
+// FromPg returns a retryable Busy error if an upgrade has replaced a SQL function since the statement was planned. It
+// passes other internal errors through unchanged.
 func TestFunctionsReplacedMeanwhile(t *testing.T) {
 	t.Parallel()
 	replaced := &pgconn.PgError{Code: "XX000", Message: "cache lookup failed for function 17120"}

@@ -27,8 +27,8 @@ type Store struct {
 	Archive interface {
 		ReadSealed(ctx context.Context, use func(ArchivedLog) error) error
 	}
-	// ArchiveChecker reads the files of the continuous archive for which retention waits, as archive.Follower does. Without one,
-	// retention waits until a broker that archives has done so.
+	// ArchiveChecker verifies files of the continuous archive, which must happen before retention drops their events.
+	// archive.Follower implements it. If it is nil, retention waits for an archiving broker to verify them.
 	ArchiveChecker interface {
 		Check(ctx context.Context) (released bool, err error)
 	}
@@ -58,7 +58,7 @@ select set_config('enable_seqscan', 'off', true),
        set_config('jit', 'off', true),
        set_config('client_encoding', 'UTF8', true)`
 
-// inLog runs do in a transaction that finds events by their indexes.
+// inLog runs the callback in a transaction whose planner settings force index scans, for reading events.
 func (s *Store) inLog(ctx context.Context, do func(tx pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {

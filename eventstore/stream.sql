@@ -1,9 +1,9 @@
--- Returns messages of a stream in order, from the offset start on; most limits their number. The
--- event of the origin has the payload and the content type. headers has only the headers that were
--- added to a copy. They replace headers of the origin with the same name.
+-- Returns a stream's messages with offsets in [start, start + most), in order. The payload and content type must be
+-- read from the original message's event. The headers column holds only the headers added to a copy, which override the
+-- original's headers of the same name.
 --
--- Offsets have no gaps. So no event from offset start + most on contains one of the messages. The
--- event with the first message may begin below start, because a batch of copies is one event.
+-- Offsets have no gaps, so the scan can stop at offset start + most. The event that holds the first message may begin
+-- at a lower offset, because a batch of copies is one event.
 create function leat_core.stream_messages(channel integer, start bigint, most integer)
 returns table (stream_offset bigint, message_id bigint, origin_id bigint, routing_key text, at timestamptz, headers jsonb)
 language plpgsql stable rows 1000
@@ -36,8 +36,8 @@ begin
 end
 $$;
 
--- Returns leat_core.stream_messages with the content of their origins, except those whose origin has left
--- the log. The planner inlines this function.
+-- Returns a range of a stream's messages with their content, which copies get from their originals. It omits messages
+-- whose original is no longer in the log. The planner inlines this function.
 create function leat_core.stream_contents(channel integer, start bigint, most integer)
 returns table (stream_offset bigint, message_id bigint, origin_id bigint, routing_key text, at timestamptz, headers jsonb,
     content_type text, own_headers jsonb, payload bytea, causes jsonb)

@@ -1,11 +1,10 @@
--- Finds a stream by its name, and the offset where a reader begins (next_offset). kind is latest,
--- earliest, offset or time. With hold, no transaction can delete the stream before this one ends.
+-- Looks up a stream by name, and the offset at which a reader starts (next_offset). The parameter kind is latest,
+-- earliest, offset or time. If hold is true, the stream cannot be deleted until this transaction ends.
 --
--- The function refuses an offset that the stream does not have, and an epoch that is not the stream's
--- epoch. It never changes the reader's choice silently. There is one exception: after a restore of the
--- database, the earlier epoch stays valid for offsets up to the end that the stream had then. A known_epoch
--- of null allows any epoch. A start_offset of null is an unknown offset: then only the current epoch is
--- valid.
+-- Rather than silently moving the reader, it rejects an offset outside the stream, and an epoch (generation of the
+-- stream's history) other than the current one. As an exception, after a database restore the earlier epoch stays valid
+-- for offsets up to the stream's end at the restore. A null known_epoch allows any epoch. A null start_offset means an
+-- unknown offset, for which only the current epoch is valid.
 create function leat_core.find_start(
     stream       text,
     kind         text default 'latest',

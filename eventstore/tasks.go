@@ -41,7 +41,8 @@ func (t *Tasks) Run(ctx context.Context, name string, run func(context.Context) 
 	return t.RunOrWake(ctx, name, nil, run)
 }
 
-// RunOrWake is Run for a task whose pause also ends with a value from wake, unless its last run has failed.
+// RunOrWake repeats a task until ctx ends. A value on wake cuts the pause between runs short, unless the last run
+// failed.
 func (t *Tasks) RunOrWake(ctx context.Context, name string, wake <-chan struct{}, run func(context.Context) (pause time.Duration, err error)) error {
 	task := &Task{Name: name, SucceededAt: time.Now()}
 	t.mu.Lock()
@@ -63,13 +64,13 @@ func (t *Tasks) RunOrWake(ctx context.Context, name string, wake <-chan struct{}
 	return nil
 }
 
-// Every is Run for a task with the same pause after each run.
+// Every repeats a task until ctx ends, with a fixed pause after each run.
 func (t *Tasks) Every(ctx context.Context, pause time.Duration, name string, run func(context.Context) error) error {
 	return t.Run(ctx, name, func(ctx context.Context) (time.Duration, error) { return pause, run(ctx) })
 }
 
-// note records a run's result, and returns the error if the task counts as failing. Waiting for the queue views is not
-// a failure, because their rebuild is logged separately.
+// note records a run's result, and returns the error if the task counts as failing. A ViewsRebuilding error does not
+// count, because the rebuild of the queue views is logged separately.
 func (t *Tasks) note(task *Task, began time.Time, err error) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -87,7 +88,7 @@ func (t *Tasks) note(task *Task, began time.Time, err error) error {
 	return err
 }
 
-// List returns the tasks by name.
+// List returns the state of all tasks, sorted by name.
 func (t *Tasks) List() []Task {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"leat/eventstore"
 )
 
-// lines has the lines of a log.
+// lines is an io.Writer that captures a logger's output line by line.
 type lines chan string
 
 func (l lines) Write(line []byte) (int, error) {
@@ -21,7 +21,7 @@ func (l lines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// A task keeps its last result. The log tells when it begins to fail, and when it works again.
+// A task records its last result, and logs a line when it starts failing and when it recovers.
 func TestTasks(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

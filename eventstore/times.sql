@@ -1,7 +1,7 @@
--- Returns the first position from low on where an event may be at moment or later. Returns high if
--- all events below high are older. Times grow with positions, with one exception: a transaction may
--- wait for a lock after it has read the clock and before it draws a position. So the function
--- compares the latest time of up to 20 neighbours.
+-- Binary-searches [low, high) for the first position whose event may have a timestamp at or after the given time.
+-- Returns high if all events are older. Timestamps increase with positions, except when a transaction waits for a lock
+-- between reading the clock and getting its position. To allow for that, each probe uses the latest timestamp of up to
+-- 20 neighbouring events.
 create function leat_core.position_at(moment timestamptz, low bigint, high bigint) returns bigint
 language plpgsql stable strict set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 declare

@@ -26,8 +26,8 @@ select n.position, n.data from leat_core.log_notes('log.sealed', $1, $2) n`
 const keepLogSQL = `-- eventstore.keepLog
 lock table only leat.events in access share mode`
 
-// inSnapshot is like inLog, but all statements share one snapshot, and so see the same erasures. It locks the log
-// before taking the snapshot.
+// inSnapshot runs the callback in a repeatable read transaction that forces index scans. All its statements share one
+// snapshot, and so see the same erasures. It locks the log against retention before taking the snapshot.
 func (s *Store) inSnapshot(ctx context.Context, do func(tx pgx.Tx) error) error {
 	return pgx.BeginTxFunc(ctx, s.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, keepLogSQL); err != nil {
@@ -79,8 +79,8 @@ select true
 from leat.log_begin b
 where b.first_position > $1`
 
-// checkBegin checks that the seal before the page still exists, or has left the log by
-// retention.
+// checkBegin checks that the hash chain seal from which verification resumes still exists unchanged, unless retention
+// has dropped it.
 func (p *chainCheck) checkBegin(ctx context.Context, tx pgx.Tx) error {
 	if p.Begin.Seal == 0 {
 		return nil
@@ -103,7 +103,7 @@ func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *Digest) erro
 	return p.verifyUpTo(ctx, tx, expect, math.MaxInt64)
 }
 
-// verifyUpTo leaves out the seals that begin after a position.
+// verifyUpTo verifies one page of the hash chain, ignoring seals that begin after the given position.
 func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, last Position) error {
 	seals, err := p.seals(ctx, tx)
 	if err != nil {
@@ -137,8 +137,8 @@ func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, 
 	return nil
 }
 
-// seals reads the seals of the page and compares each with the seal before. A seal that
-// cannot be read, or does not fit, is a fault and is left out.
+// seals reads the next batch of hash chain seals, and checks that each continues the previous one. An unreadable or
+// inconsistent seal is recorded as a fault and omitted from the result.
 func (p *chainCheck) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err error) {
 	rows, err := tx.Query(ctx, sealsSQL, p.Begin.Seal, pageSeals)
 	if err != nil {
@@ -202,7 +202,7 @@ func (p *chainCheck) fits(s *Seal, last ChainPoint) bool {
 
 func sealPoint(s Seal) ChainPoint { return ChainPoint{To: s.To, Digest: s.Digest, Seal: s.Position} }
 
-// isWhole reports whether the blocks add up to the seal.
+// isWhole reports whether a seal's blocks are in order, and together match its position range and event count.
 func isWhole(s *Seal) bool {
 	events, to := int64(0), s.From-1
 	for _, b := range s.Blocks {
@@ -217,7 +217,8 @@ func isWhole(s *Seal) bool {
 
 func (p *chainCheck) fault(f ChainFault) { p.Faults = append(p.Faults, f) }
 
-// verifyBlocks digests the events of consecutive blocks, and returns the blocks as they are in the log.
+// verifyBlocks rehashes the events of consecutive hash chain blocks, and compares the results with the sealed digests.
+// It returns the recomputed blocks.
 func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []sealedBlock) (found []Block, err error) {
 	var b blockHasher
 	next := func() {
@@ -269,7 +270,7 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 	return found, p.checkSegments(ctx, tx, d, after, to)
 }
 
-// sealedBlock is a block as its seal describes it.
+// sealedBlock is a block of events as recorded in the hash chain, with its start position and the position of its seal.
 type sealedBlock struct {
 	Block
 	from    Position

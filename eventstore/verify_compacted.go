@@ -55,7 +55,7 @@ func (d *droppedData) sealsBegin() ChainPoint {
 	return ChainPoint{To: d.To, Digest: *d.Digest}
 }
 
-// blocks returns the kept blocks with their ranges, which cover all positions up to To.
+// blocks returns the hash chain blocks of the events that retention kept. Their ranges cover all positions up to d.To.
 func (d *droppedData) blocks() []sealedBlock {
 	blocks := blocksOf([]Seal{{From: 1, Blocks: d.Kept, Position: d.event}})
 	if len(blocks) > 0 {
@@ -130,9 +130,9 @@ func (p *chainCheck) verifyKept(ctx context.Context, tx pgx.Tx, dropped *dropped
 const acceptKeptSQL = `-- eventstore.acceptKept
 update leat.events e set data = jsonb_set(e.data, '{kept}', $2::text::jsonb) where e.position = $1`
 
-// ImportKeptTx compares events that package archive has loaded with the log.dropped event that kept
-// them. If there are faults, the event gets their actual digests, and the caller must either roll
-// back or drop all seals.
+// ImportKeptTx verifies imported events that had survived retention against the digests in their log.dropped event. On
+// a mismatch it overwrites those digests with the actual ones, and the caller must either roll back or drop all hash
+// chain seals.
 func ImportKeptTx(ctx context.Context, tx pgx.Tx, event Position) ([]ChainFault, error) {
 	dropped, err := readDropped(ctx, tx, &event)
 	if err != nil {

@@ -13,15 +13,15 @@ import (
 	"leat/eventstore/wire"
 )
 
-// OfflineChain checks the seals of an archive without a database, for package archive. The Merkle
-// tree proves newer events, so it compares only those of earlier releases with their seals.
+// OfflineChain verifies an archive's hash chain without a database, for package archive. It rehashes only the events
+// sealed by earlier releases, because the Merkle tree proves newer ones.
 type OfflineChain struct {
 	seals  []Seal
 	erased erasures
 	search sealSearch
 }
 
-// Note takes the seals and the digests of erased messages from the archive's events.
+// Note records what verification needs from an archived event: a hash chain seal, or the digests of erased messages.
 func (c *OfflineChain) Note(e *wire.Event) error {
 	switch Kind(e.Kind) {
 	case LogSealed:
@@ -88,8 +88,8 @@ func (c *OfflineChain) intact(row [][]byte) bool {
 	return found.payload != nil && bytes.Equal(found.payload, kept.payload) && bytes.Equal(found.headers, kept.headers)
 }
 
-// MatchesKept reports whether rows of the log are those of a block that retention has kept. leaves has the hashes of
-// those that are in the Merkle tree.
+// MatchesKept reports whether event rows hash to the digest recorded for a block of events that survived retention.
+// leaves holds the leaf hashes of those events that are in the Merkle tree.
 func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Position]Digest) bool {
 	var b blockHasher
 	for _, row := range rows {
@@ -104,8 +104,8 @@ func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Posi
 	return b.end(block.To) == block
 }
 
-// Matches reports whether rows of the log are those of a range that Link has returned. Ranges must
-// come in order. ends and guessed are as in ImportedLog.
+// Matches reports whether event rows hash to the digest of a seal that Link returned. Seals must be checked in order.
+// ends and guessed are the known seal boundaries and the channels with guessed IDs, as in ImportedLog.
 func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, guessed []GuessedChannel) bool {
 	s := &c.search
 	if s.ids == nil {

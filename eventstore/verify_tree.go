@@ -57,8 +57,8 @@ func eachRoot(ctx context.Context, tx pgx.Tx, from, to Position, visit func(s *t
 
 const unlinked = "this part of the Merkle tree is missing, or does not continue the tree"
 
-// verifyRoots checks that some consecutive seals and the segments of their range belong together, and that the segments
-// continue the tree. So the root of the last seal covers all earlier ones.
+// verifyRoots checks that consecutive hash chain seals match the Merkle tree segments for their ranges, and that each
+// segment extends the tree before it. This ensures that the last seal's root covers all earlier ones.
 func (p *chainCheck) verifyRoots(ctx context.Context, tx pgx.Tx, seals []Seal) error {
 	waiting := map[Position]*Seal{}
 	for i := range seals {

@@ -2,7 +2,7 @@
 
 -- Returns the versioned stream of this name.
 create function leat_core.versioned_stream(stream text, out channel leat.channels)
-language plpgsql stable as $$ -- runs under its callers' settings
+language plpgsql stable as $$ -- no SET clause: inherits the caller's planner settings and search path
 begin
     select c.* into channel from leat.channels c where c.name = stream and c.deleted_at is null and c.versioned;
     if not found then
@@ -12,7 +12,7 @@ begin
 end
 $$;
 
--- Returns the versions of consecutive messages; 0 for one that has none.
+-- Returns the per-key versions of a stream's messages at consecutive offsets, with 0 for a message that has none.
 create function leat_core.versions_at(channel integer, start bigint, messages integer) returns bigint[]
 language plpgsql stable set search_path = '' set enable_seqscan = off as $$
 begin
@@ -36,8 +36,9 @@ language sql stable as $$
     limit 1
 $$;
 
--- Returns the given entries of a versioned stream's key index with their content, in order. The column at is null where
--- leat_core.key_content would return no row. Messages in the same closed (finished) partition are read together.
+-- Returns the given entries of a versioned stream's key index with their content, in order. The timestamp column "at"
+-- is null for an entry without content, such as a tombstone. Messages in the same closed (finished) partition are read
+-- together.
 create function leat_core.key_contents(entries leat.stream_keys[])
 returns table (version bigint, stream_offset bigint, message_id bigint, origin_id bigint, routing_key text,
     payload bytea, content_type text, headers jsonb, at timestamptz, causes jsonb)
@@ -57,7 +58,7 @@ $$;
 
 -- Returns the time and headers of an event. Unlike a subquery, a call that is not reached costs nothing.
 create function leat_core.event_at(place bigint, out at timestamptz, out headers jsonb)
-language plpgsql stable as $$ -- runs under its callers' settings
+language plpgsql stable as $$ -- no SET clause: inherits the caller's planner settings and search path
 begin
     select e.at, e.headers into at, headers from leat_core.event(place) e;
 end

@@ -1,10 +1,11 @@
--- How statements read a long range of the log, or all of it. One plan for the range would lock each partition
--- and its indexes until the transaction ends. These functions plan for one part at a time, and release its
--- locks as closed.sql does. They see the snapshot of the calling statement, so the result is the same.
+-- These functions read a long range of the log, or all of it. A single query would lock every partition and its indexes
+-- until the transaction ends. So they query one subrange at a time, and release its locks by rolling back a
+-- subtransaction, as closed.sql does. They use the calling statement's snapshot, so the result is the same.
 
--- Returns ranges that cover the positions in (after, upto]: each is one closed partition, or up to eight active ones.
--- With kinds, it skips closed partitions without such events; the kinds must be in the index events_rare, or about the
--- log itself. With origin, it skips those without a copy of a message whose id is at most origin.
+-- Splits the positions in (after, upto] into ranges, each covering one closed (finished) partition or up to eight
+-- active ones. If kinds is given, it skips closed partitions without such events; those kinds must be covered by the
+-- index events_rare, or concern the log itself. If origin is given, it skips closed partitions that hold no copy of a
+-- message with that ID or a lower one.
 create function leat_core.parts(
     after bigint default 0, upto bigint default null, kinds leat.event_kind[] default null, newest_first boolean default false,
     origin bigint default null
@@ -81,7 +82,8 @@ begin
 end
 $$;
 
--- Returns the events of a kind about the log itself after a position, in order.
+-- Returns, in order, the events of one kind after a position. It is for kinds that concern the log itself and have no
+-- channel, such as log.sealed.
 create function leat_core.log_notes(kind leat.event_kind, after bigint default 0, most bigint default null)
 returns table ("position" bigint, data jsonb)
 language sql stable rows 10 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$

@@ -55,21 +55,18 @@ from present
 join pg_catalog.pg_proc p using (oid)
 order by 1`
 
-// secureSQL runs after the files. It takes the right to call the functions from the public.
+// secureSQL runs after the SQL function files are installed. It revokes EXECUTE on the functions from PUBLIC.
 //
-// It also gives the functions the settings with which their plans are tested. With
-// PostgreSQL's defaults, the same statements read several times as many pages. Or they are
-// compiled (JIT) for 50 ms to run for 1 ms, because a sequential scan that is switched off
-// counts as extremely expensive.
+// It also gives the functions the planner settings with which their plans are tested. With PostgreSQL's defaults, the
+// same statements read several times as many pages, or spend 50 ms on JIT compilation to run for 1 ms, because a
+// disabled sequential scan counts as extremely expensive.
 //
-// The search path pg_temp means: first pg_catalog, and then the temporary objects of the
-// session. With an empty path, PostgreSQL would look for tables and types among the
-// temporary objects first. A caller could put a type named text there, whose check runs
-// with the rights of the owner.
+// The search path pg_temp means pg_catalog first, and then the session's temporary objects. With an empty path,
+// PostgreSQL would look for tables and types among the temporary objects first. A caller could put a type named text
+// there, whose check would run with the owner's privileges.
 //
-// Functions without settings get none: other functions call them, and PostgreSQL may inline
-// them. A function that has only this search path gets no further settings, because each
-// one costs time at each call.
+// Functions without a SET clause are left alone: other functions call them, and PostgreSQL may inline them. So are
+// functions that set only this search path, because each further setting costs time on every call.
 const secureSQL = `-- migrations.secure
 revoke execute on all routines in schema leat, leat_core from public;
 do $$
@@ -88,7 +85,7 @@ begin
 end
 $$`
 
-// function is an existing function.
+// function describes a SQL function that already exists in the database.
 type function struct {
 	Signature string
 	Name      string   // schema-qualified name

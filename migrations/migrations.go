@@ -25,7 +25,7 @@ type Result struct {
 	Applied   []string // file names of the migrations, in order
 	Functions bool     // whether the functions were replaced
 	Owner     string   // the functions are those of another binary, and only this role may replace them; "" otherwise
-	Missing   []string // roles of Roles that do not exist, because the role of the pool may not create them
+	Missing   []string // Leat roles that do not exist, because the connected role may not create them
 	Rights    bool     // set by Inspect: roles are missing or lack privileges, which Run would fix
 }
 
@@ -46,14 +46,14 @@ func Run(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Result, e
 	return Upgrade(ctx, pool, slog.New(slog.DiscardHandler), functions...)
 }
 
-// Upgrade is Run with a logger for the progress of long steps.
+// Upgrade migrates the database to this binary's schema, like Run, and logs the progress of long steps.
 func Upgrade(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, functions ...fs.FS) (Result, error) {
 	return UpgradeIf(ctx, pool, logger, nil, functions...)
 }
 
-// UpgradeIf is Upgrade with a last check before it shuts out the brokers of earlier releases. check sees the new schema,
-// and what it changes is undone. If it fails, the upgrade is rolled back. It must use only tx, because the tables are
-// locked. It is not called for a new database, or if there is nothing to upgrade.
+// UpgradeIf migrates the database like Upgrade, but calls check just before it locks out brokers of earlier releases,
+// and rolls the upgrade back if check fails. The callback sees the new schema, and its own changes are undone. It must
+// use only tx, because the tables are locked. It is not called for a new database, or if there is nothing to upgrade.
 func UpgradeIf(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(ctx context.Context, tx pgx.Tx) error, functions ...fs.FS) (Result, error) {
 	return run(ctx, upgrade{pool: pool, logger: logger, check: check}, files, functions)
 }
@@ -77,8 +77,8 @@ func run(ctx context.Context, u upgrade, numbered fs.FS, functions []fs.FS) (Res
 	return res, err
 }
 
-// Inspect returns what Run would change, and changes nothing. Functions then says whether Run would replace the
-// functions, or whether their owner has to. The errors are those of Run.
+// Inspect is a dry run: it returns what Run would change, with the same errors. Result.Functions is true if the SQL
+// functions need replacing, whether Run could do that or only their owner can.
 func Inspect(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Result, error) {
 	_, _, res, err := inspect(ctx, pool, files, functions)
 	if err != nil {

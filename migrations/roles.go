@@ -18,7 +18,7 @@ const DefaultRolePrefix = "leat"
 
 var rolePrefixPattern = regexp.MustCompile(`^leat(_[a-z0-9_]{1,48})?$`)
 
-// roleNames returns Roles with another prefix.
+// roleNames returns the names of Leat's PostgreSQL roles, with prefix in place of the default "leat".
 func roleNames(prefix string) []string {
 	names := make([]string, len(Roles))
 	for i, role := range Roles {
@@ -91,7 +91,8 @@ func claimRoles(ctx context.Context, tx pgx.Tx) (string, error) {
 const absentRolesSQL = `-- migrations.absentRoles
 select array(select r from unnest($1::text[]) r where to_regrole(r) is null)`
 
-// createRoles returns the roles that are still missing, because this session may not create them.
+// createRoles creates those of Leat's roles that do not exist. It returns any that this session lacks the privilege to
+// create.
 func createRoles(ctx context.Context, tx pgx.Tx, prefix string) (missing []string, err error) {
 	if err := tx.QueryRow(ctx, absentRolesSQL, roleNames(prefix)).Scan(&missing); err != nil {
 		return nil, err

@@ -85,9 +85,8 @@ select line
 from described
 order by part, name collate "C", place, line collate "C"`
 
-// The file has the schema after all migrations. So a reviewer sees the effect of a
-// migration, or of a changed function signature. The bodies of functions and views are in
-// their own files.
+// The schema after all migrations must match testdata/schema.golden, so that a migration or a changed function
+// signature shows up in that file's diff. It omits the bodies of functions and views, which have their own files.
 func TestSchemaIsTheGoldenOne(t *testing.T) {
 	t.Parallel()
 	const golden = "testdata/schema.golden"
@@ -96,7 +95,7 @@ func TestSchemaIsTheGoldenOne(t *testing.T) {
 	require.NoError(t, err)
 	var lines []string
 	require.NoError(t, pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) error {
-		// Otherwise, the search path would decide whether names have their schema.
+		// Clear the search path, so that names in the output are always schema-qualified.
 		if _, err := tx.Exec(t.Context(), "set local search_path = ''"); err != nil {
 			return err
 		}

@@ -161,8 +161,8 @@ type sqlFile struct {
 	text string
 }
 
-// wanted reads all files. The digest also covers the schema version. So every migration
-// makes the functions anew, even if it has dropped some of them.
+// wanted reads the migration and function files, and returns the database state that this binary needs. The digest of
+// the functions includes the schema version, so every migration recreates them, including any that it dropped.
 func wanted(numbered fs.FS, folders []fs.FS) (t target, err error) {
 	paths, err := fs.Glob(numbered, "*.sql")
 	if err != nil {
@@ -182,7 +182,7 @@ func wanted(numbered fs.FS, folders []fs.FS) (t target, err error) {
 		if err != nil {
 			return t, err
 		}
-		// A checkout may have changed the line endings.
+		// Normalize line endings, which a Git checkout may have converted to CRLF.
 		file := sqlFile{name: p, text: strings.ReplaceAll(string(text), "\r\n", "\n")}
 		t.version, t.migrations = version, append(t.migrations, migration{file, version})
 	}

@@ -122,8 +122,8 @@ func (u *upgrade) addEnumValues(ctx context.Context) error {
 	return u.exec(ctx, "add event kinds", strings.Join(statements, "\n"))
 }
 
-// All locks are taken first, so that no long step has to be repeated because a later one found a
-// table in use. Commands read views_alive and channels before they touch other tables.
+// lockedTablesSQL lists the tables that an upgrade locks up front, so that a busy table cannot force it to repeat a
+// long step. views_alive and channels come first, to match the order in which commands lock tables.
 const lockedTablesSQL = `-- migrations.lockedTables
 select array_agg(format('leat.%I', c.relname) order by c.relname not in ('views_alive', 'channels'), c.oid)
 from pg_catalog.pg_class c
@@ -157,7 +157,7 @@ func (u *upgrade) change(ctx context.Context) error {
 	return u.step(ctx, "check the start of the broker", func() error { return u.rehearse(ctx) })
 }
 
-// rehearse runs the caller's check in a savepoint.
+// rehearse runs the check passed to UpgradeIf against the upgraded schema, in a savepoint that it then rolls back.
 func (u *upgrade) rehearse(ctx context.Context) error {
 	trial, err := u.tx.Begin(ctx)
 	if err != nil {

@@ -1,8 +1,8 @@
--- Changes one waiting message by an event: message.altered or message.purged. due is the time from
--- which on the message is delivered, and priority its priority. Null keeps them. Returns them as
--- they are now. due is null if the message does not wait in the queue.
+-- Alters or removes one waiting message, by a message.altered or message.purged event. The arguments due (the earliest
+-- delivery time) and priority are the new values, or null for no change. Returns the resulting values; due is null if
+-- the message is not waiting in the queue.
 --
--- A message of a FIFO queue keeps its place. Until it is due, the rest of its key waits behind it.
+-- A message of a FIFO queue keeps its place. Until it is due, later messages with its key wait behind it.
 create function leat_core.change_waiting(
     queue          integer,
     message_id     bigint,
@@ -80,7 +80,8 @@ begin
         for update;
         exit when found;
     end loop;
-    -- The expiry cannot be postponed too: it may be the publisher's deadline rather than the queue's message_ttl.
+    -- Reject a due time at or after the message's expiry. The expiry cannot be moved along with it, because it may be
+    -- the publisher's deadline rather than the queue's message_ttl.
     if due > now_ and due >= run.expires_at then
         raise exception 'The message expires at %, before it would be due. Publish it again with the new delay.',
             to_json(run.expires_at) #>> '{}' using errcode = 'LE003';

@@ -1,7 +1,8 @@
--- RabbitMQ's rules for queues that were declared over AMQP. These functions run under their callers' settings.
+-- RabbitMQ's rules for queues that were declared over AMQP. These functions inherit their caller's search path and
+-- planner settings.
 --
--- RabbitMQ hands a message to a waiting consumer before it applies a TTL or a length limit. Here every
--- message is stored first, so those for which a consumer has room are exempt instead.
+-- RabbitMQ hands a message to a waiting consumer before it applies a TTL or a length limit. Leat stores every message
+-- first, so it emulates this by exempting the messages that a consumer has room for.
 
 -- Returns an AMQP argument from a channel's declaration or policy, for values that have no equivalent channel setting.
 create function leat_core.amqp_argument(amqp jsonb, name text) returns text
@@ -32,8 +33,8 @@ begin
 end
 $$;
 
--- Returns by how much a size exceeds a limit, or null if there is no limit. An AMQP limit of 0 is stored as 1, so the
--- argument tells the two apart.
+-- Returns by how much a size exceeds a limit, or null if there is no limit. An AMQP limit of 0 is stored as 1, so this
+-- checks the original AMQP queue argument to tell 0 from 1.
 create function leat_core.excess(size numeric, bound bigint, amqp jsonb, argument text) returns numeric
 language sql immutable as $$
     select size - case when bound = 1 and leat_core.amqp_argument(amqp, argument) = '0' then 0 else nullif(bound, 0) end
@@ -51,9 +52,9 @@ language sql stable as $$
     select now_ + interval '100 ms'
 $$;
 
--- Extends the very short expiry of a parcel (batch of new messages), so that its messages can reach the consumers that
--- have room for them. If only the first messages fit, they are added to the earlier parcels, and the others stay in
--- rest.
+-- Extends a very short expiry of new messages, so that they can reach consumers that have room for them. The argument
+-- rest is the parcel (batch) of those messages. If only some fit, they are split off and appended to the parcels array,
+-- and rest keeps the others.
 create function leat_core.hand_over(now_ timestamptz, queue leat.channels, inout parcels leat.parcel[], inout rest leat.parcel)
 language plpgsql stable as $$
 declare
@@ -102,8 +103,8 @@ language sql stable as $$
     from string_to_table(name, null) with ordinality c (one, n)
 $$;
 
--- Reports whether an entry of the header amqp-values can be another encoding of a header's value, like standsFor in
--- package matching.
+-- Reports whether a value from the amqp-values header, which keeps the original form of values such as byte strings,
+-- can be another encoding of the given header value. It mirrors standsFor in package matching.
 create function leat_core.stands_for(other jsonb, header jsonb) returns boolean
 language sql stable as $$
     select jsonb_typeof(header) = 'string' and (jsonb_typeof(other) <> 'string'

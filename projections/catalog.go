@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// A catalog without channels may have been recreated, in which case its sequences must be restored.
+	// wrongCatalogSQL reports whether the catalog needs a rebuild, and lists its tables. One without channels always
+	// does, because it may have been recreated, and its sequences must then be restored.
 	wrongCatalogSQL = `-- projections.wrongCatalog
 select not exists (select from leat.channels) or exists (select from leat_core.verify_catalog()),
        array(select 'leat.' || t.name from leat_core.catalog_tables() t)`
@@ -18,7 +19,8 @@ select not exists (select from leat.channels) or exists (select from leat_core.v
 select leat_core.rebuild_catalog()`
 )
 
-// restoreCatalog waits for open transactions only if there is something to restore.
+// restoreCatalog rebuilds the catalog tables if they are empty or differ from the log. Only then does it wait for open
+// transactions.
 func (v *Views) restoreCatalog(ctx context.Context, wait time.Duration) error {
 	var (
 		wrong  bool

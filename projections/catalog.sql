@@ -61,7 +61,7 @@ language sql stable as $$
     union all
     select 'schedules', 'put', data || jsonb_build_object('name', data -> 'schedule', 'channel_id', channel, 'declared_at', at,
         'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
-    where kind = 'schedule.declared' and data ? 'version' -- older, unversioned events lack the message that the schedule publishes
+    where kind = 'schedule.declared' and data ? 'version' -- skip events in the old format, which lack the message to publish
     union all
     select 'schedules', 'patch', data || jsonb_build_object('name', data -> 'schedule')
     where kind = 'schedule.advanced'
@@ -135,8 +135,8 @@ language sql stable as $$
     select prefix || '"' || array_to_string(columns, '", ' || prefix || '"') || '"'
 $$;
 
--- Applies effects of one type to rows, by their keys. Identifiers come from
--- leat_core.catalog_tables alone, and values are parameters.
+-- Upserts (put) or updates (patch) rows of the catalog table named by subject, matching them by their key columns. The
+-- dynamic SQL is safe: identifiers come only from leat_core.catalog_tables, and values are passed as parameters.
 create function leat_core.write_catalog(subject text, effect text, states jsonb[]) returns void
 language plpgsql set search_path = '' set enable_seqscan = off set enable_hashjoin = off set enable_mergejoin = off as $$
 declare
@@ -167,8 +167,8 @@ begin
 end
 $$;
 
--- Applies a remove effect. These statements are static so that their plans are cached, because each temporary queue
--- runs five of them.
+-- Deletes the rows of a catalog table (subject) that match the column and value in state. It avoids dynamic SQL so that
+-- the plans are cached, because each temporary queue runs five of these statements.
 create function leat_core.remove_catalog(subject text, state jsonb) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

@@ -176,7 +176,8 @@ begin
 end
 $$;
 
--- The migrator calls this once, when it upgrades a database whose events may lack fields.
+-- Appends a snapshot of the catalog tables to the log, because older catalog events may lack fields. The migrator calls
+-- this once, after migration 32.
 create function leat_core.after_migration_32() returns void
 language sql as $$
     select leat_core.snapshot_catalog(null)

@@ -25,7 +25,8 @@ begin
 end
 $$;
 
--- Returns the table, the identity and those columns of a row that differ from another one.
+-- Formats a catalog row (own) for a verification report: its table, key columns and name, plus the columns that differ
+-- from the other row.
 create function leat_core.shown_row(subject text, keys text[], own jsonb, other jsonb) returns jsonb
 language sql stable set search_path = '' as $$
     select jsonb_object_agg(p.key, p.value) || jsonb_build_object('table', subject)

@@ -23,7 +23,7 @@ func TestEveryTableHasAClass(t *testing.T) {
 		  and coalesce(obj_description(c.oid, 'pg_class'), '') !~ '^(log|read model|secret|ephemeral): '`),
 		"the comment of a table begins with its class")
 	require.Equal(t, []string{
-		"channels.erased_until", // kept out of the log, like the pseudonyms in leat.dedup that it refers to
+		"channels.erased_until", // not in the log: when the pseudonymized dedup IDs of erased messages expire
 		"channels.linked", "channels.plain", "mirrors.failed_at", "mirrors.failure", "mirrors.mirrored_at", "relays.failed_at", "relays.failure",
 		"schedules.failed_at", "schedules.failure", "tokens.last_used_at",
 	}, w.texts(`select t.name || '.' || a.attname from leat_core.catalog_tables() t

@@ -1,7 +1,7 @@
--- Lists the settings of a channel's policy. Each is a column of leat.channels and a key of the
--- channel events. scope says which channels have it (leat_core.no_setting).
+-- Lists the settings of a channel's policy. Each is a column of leat.channels and a key in the data of channel events.
+-- The scope column says which kinds of channel have the setting (see leat_core.no_setting).
 --
--- An event that lacks a setting means its default, so a released default never changes.
+-- Never change a default once it is released: events that omit a setting are read as having its default.
 create function leat_core.channel_settings() returns table (name text, scope text, "default" jsonb)
 language sql immutable as $$
     values

@@ -34,7 +34,8 @@ begin
                 on conflict on constraint circuits_pkey do update
                     set failures = c.failures + excluded.failures, changed_at = excluded.changed_at;
             else
-                -- If a user has lowered the threshold, the earlier failures may already reach it.
+                -- Open the circuit, blaming the message that reached the threshold. If the threshold was lowered so
+                -- that earlier failures already reach it, blame the first new message.
                 perform leat_core.trip_circuit(channel, now_, actor, failed.key,
                     failed.ids[greatest(channel.circuit_threshold - before, 1)], reason, '{}');
             end if;
@@ -50,10 +51,10 @@ begin
 end
 $$;
 
--- Opens a circuit: the waiting messages of the key become dead letters, except the admitted ones. Returns how many
--- messages died. If an open transaction publishes to the key, the sweeper finds its messages later. culprit is the
--- message whose death opens the circuit. Without a culprit, a user opens the circuit, and only a user closes it again.
--- The caller has locked the key in leat.lanes.
+-- Opens a circuit, and dead-letters the key's waiting messages except those listed in the admitted array. Returns how
+-- many it dead-lettered. If an open transaction is publishing to the key, the sweeper finds those messages later. The
+-- culprit is the message whose failure opens the circuit; null means that a user opened it, and then only a user can
+-- close it. The caller has locked the key in leat.lanes.
 create function leat_core.trip_circuit(
     channel  leat.channels,
     now_     timestamptz,
@@ -65,9 +66,9 @@ create function leat_core.trip_circuit(
 ) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    -- The function only tries to get the append lock, because a settlement must not wait for an
-    -- open publish. Without the lock, or with an old snapshot, it may miss messages of other
-    -- publishers.
+    -- Whether this transaction is sure to see all messages of the key. That needs read committed and the append lock,
+    -- which is only tried, because a settlement must not wait for an open publish. If false, the sweeper looks for
+    -- missed messages later.
     alone  boolean := leat_core.try_append_lock(leat_core.append_lock(channel.id, key))
         and current_setting('transaction_isolation') = 'read committed';
     probe  timestamptz := case when culprit is not null and why <> 'non_retryable' then now_ + nullif(channel.circuit_cool_down, '0') end;
@@ -266,9 +267,10 @@ begin
 end
 $$;
 
--- Computes the circuits that are not closed from the log. A key's last event determines its state; if retention dropped
--- that event, log.dropped has the state. probe_at comes from the circuit.opened event. upto and channels are as in
--- leat_core.fold, and since is a view snapshot whose circuit lists are the starting point.
+-- Computes from the log which circuits are open or half-open. A key's last event determines its state; if retention
+-- dropped that event, the log.dropped event has the state. probe_at comes from the circuit.opened event. The optional
+-- arguments are the position to stop at (upto), the channels to include, even if deleted since, and a view snapshot to
+-- start from (since).
 create function leat_core.fold_circuits(upto bigint default null, channels integer[] default null, since leat.snapshots default null) returns table (
     channel_id  integer,
     routing_key text,
@@ -290,8 +292,8 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
     where l.back = 1
 $$;
 
--- Returns the last two changes of each circuit that is not closed at a position; back is 1 for the last. With since, it
--- starts from the lists of that snapshot.
+-- Returns the last two state changes of each circuit that is open or half-open at a position. The column back is 1 for
+-- the latest change. If a snapshot is given (since), it starts from the circuits recorded there.
 create function leat_core.circuit_changes(upto bigint, channels integer[], since leat.snapshots) returns table (
     "position" bigint, channel_id integer, routing_key text, message_id bigint, changed_at timestamptz, state text, reason text,
     opened_at timestamptz, probe_at timestamptz, back bigint)

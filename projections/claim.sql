@@ -8,7 +8,8 @@ language sql stable as $$
         case when octet_length(body) + coalesce(pg_column_size(own), 0) <= 8192 then body end
 $$;
 
--- Returns the content to deliver for a message whose origin is in an active partition.
+-- Reads the payload and headers to deliver from a message's original publish event. It searches only the active (not
+-- yet closed) partitions of the log.
 create function leat_core.contents(origin bigint, extra jsonb)
 returns table (at timestamptz, channel_id integer, content_type text, headers text, payload bytea, causes jsonb)
 language sql stable as $$
@@ -29,21 +30,20 @@ language sql stable as $$
     order by 1, r.rank, i.id
 $$;
 
--- Delivers messages of one queue to several callers. Request i wants wants[i] messages, at least one, under a lease of
--- leases[i] (null: the lease of the queue). Returns a row for each message, by request and then in the order of the
--- queue.
+-- Delivers messages of one queue to several callers. Request i asks for wants[i] messages, at least one, under a lease
+-- of leases[i] (null: the queue's lease). Returns a row for each message, ordered by request and then in queue order.
 --
--- A message of more than 8 KiB comes without headers and payload, which commands.contents reads. Many large payloads
--- could need too much memory. Only a copy with headers of its own has its headers here in any case.
+-- To bound memory, a message of more than 8 KiB is returned without headers and payload; commands.contents reads those
+-- separately. A copy with headers of its own always includes its headers.
 --
--- If the queue has fewer messages than the requests want, the requests get even shares. But the first requests get at
--- least grain messages each, and the last ones perhaps none. The reason is that a delivery and its settlement cost more
--- than the messages in them.
+-- If there are too few messages, the requests get equal shares, but no smaller than the minimum batch size (grain), so
+-- the last ones may get none. This is because the fixed cost of a delivery and its settlement exceeds that of its
+-- messages.
 --
--- from_ids has a lower bound of the message ids for each rank (priority level). While a session holds an old snapshot,
--- the index keeps entries of messages that left long ago. The bounds let the scan skip these entries. Only a call
--- without from_ids finds every message: it begins at the queue's floor (the stored start of its live index entries),
--- and raises the floor if it has passed many such entries all the same.
+-- from_ids has a lower bound of the message ids for each rank (priority level). It lets the scan skip the dead index
+-- entries that pile up while a session holds an old snapshot. Only a call without from_ids is sure to find every
+-- message: it starts at the queue's floor (the stored start of its live index entries), and raises the floor if it
+-- still had to skip many dead entries.
 --
 -- may_stay_open says that the transaction is not the broker's own, so the claim locks no more than it needs.
 create function leat_core.claim(
@@ -87,7 +87,7 @@ declare
     drawn   bigint[];      -- for each request that gets messages: its delivery, which is the position of its event
     ends    timestamptz[]; -- the lease deadline of each delivery
     pick    leat.pick;
-    parts   integer := 0;  -- number of picked slices that end before their run (message batch) does
+    parts   integer := 0;  -- number of picks that stop short of the last message of their queue row
     rests   leat.pick[];   -- the last picked slice of each run (message batch) that is only partly claimed
     run     leat.queue_runs;
     last    text; -- with key_concurrency: the last routing key that this call delivers from
@@ -159,8 +159,8 @@ begin
         end if;
     end loop;
 
-    -- The row of a run (message batch) is reused for the picked slice with its last message, or for the unclaimed
-    -- remainder. Every other slice gets a new row.
+    -- A queue row holds a batch of messages, which a claim may split. The existing row keeps the last part, whether
+    -- claimed or not. Every other part gets a new row.
     if cardinality(picks) = 1 then
         -- If all messages come from one row of leat.queue_runs, simple statements are enough.
         if parts = 0 then

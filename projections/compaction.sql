@@ -164,7 +164,7 @@ begin
         join judged j on j.position = e.position
         where e.kind in ('message.published', 'message.copied') and e.stream_offset is null
           and (j.kept or j.low not in (select r.low from replaced r))
-    ), marked as ( -- group forgotten ids into ranges that avoid messages with a complete history
+    ), marked as ( -- group the ids of messages with an incomplete history into ranges, split at complete ones
         select m.id, m.complete, count(*) filter (where m.complete) over (order by m.id) as island
         from (select id, n.id is not null and not earlier @> id as complete from born b full join needed n using (id)) m
     )

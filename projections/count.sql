@@ -3,9 +3,10 @@
 -- flight at a log position up to which all writers had finished. The events since then tell how that number has
 -- changed.
 
--- Counts the messages of a queue that can be delivered now, or those that a stream has. since, held and runs are the
--- tally that the last call returned, or null; runs is how many rows the last full count read. A short queue gets no
--- tally, and since is 0 if the queue needs one but has none yet.
+-- Counts the messages that a queue can deliver now, or that a stream holds. To avoid recounting a long queue, the
+-- caller passes back three results of the previous call, or nulls: a log position (since), the number of messages
+-- waiting or in flight at that position (held), and the rows read by the last full count (runs). Short queues get no
+-- such cached count. since = 0 means that the queue needs one but has none yet.
 create function leat_core.count_ready(queue text, inout since bigint, inout held bigint, inout runs bigint, out ready bigint)
 language plpgsql
 set search_path = ''
@@ -31,8 +32,8 @@ begin
 end
 $$;
 
--- Does the work of leat_core.count_ready. The function is stable, so it reads leat.queue_runs and the log in one
--- snapshot.
+-- Counts a queue's ready messages and updates the cached count, for leat_core.count_ready. It is declared stable so
+-- that it reads leat.queue_runs and the log in one snapshot.
 create function leat_core.tally(channel leat.channels, settled bigint, inout since bigint, inout held bigint, inout runs bigint, out ready bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
@@ -86,8 +87,9 @@ begin
 end
 $$;
 
--- Returns the net change that the events after since made to a queue's number of waiting and in-flight messages, and
--- the part of it that comes after settled. total is null if an event does not reveal whether it concerns dead letters.
+-- Returns the net change in a queue's number of waiting and in-flight messages after each of two log positions: total
+-- counts from the argument since, and unsettled from the argument settled. total is null if an event does not reveal
+-- whether its messages were dead letters.
 -- kinds: arrives + leaves - message.redriven + message.dead_lettered + message.recovered
 create function leat_core.held_change(queue integer, since bigint, settled bigint, out total bigint, out unsettled bigint)
 language plpgsql stable as $$ -- runs under its callers' settings

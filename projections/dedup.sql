@@ -1,4 +1,4 @@
--- Idempotent publishing, for leat_core.write_messages. These functions run under its settings.
+-- Idempotent publishing. These helpers of leat_core.write_messages inherit its search path and planner settings.
 
 -- Stores the dedup ids of new messages. If two transactions store the same id at once, the unique
 -- index makes one wait, and its message is the duplicate. A duplicate gets the id of the first
@@ -35,7 +35,8 @@ begin
         if stored = cardinality(array_remove(dedup_ids, null)) then
             return;
         end if;
-        -- The conflicting rows may have expired. The lock keeps the sweeper from deleting those that are still valid.
+        -- Delete the conflicting rows that have expired. Then lock those that are still valid, so that the sweeper
+        -- cannot delete them.
         delete from leat.dedup d
         where d.channel_id = entry.id and d.dedup_id = any (dedup_ids) and coalesce(d.expires_at <= now_, false) and d.message_id <> all (ids);
         perform from generate_series(1, cardinality(ids)) n
@@ -74,8 +75,8 @@ language sql immutable as $$
     order by 2, 3
 $$;
 
--- Returns the content that must match between a duplicate and its original; null without a payload. Each attempt to
--- publish has its own trace context, in the headers of some propagator, so these are ignored.
+-- Returns the content that must match between a duplicate and its original, or null if there is no payload. It leaves
+-- out distributed-tracing headers such as traceparent, because they differ on every publish attempt.
 create function leat_core.content(key text, content_type text, headers jsonb, payload bytea) returns bytea
 language sql stable as $$
     select convert_to(jsonb_build_array(key, coalesce(content_type, 'application/json'), coalesce(headers, '{}') - array(

@@ -19,9 +19,9 @@ language sql stable set search_path = '' as $$
     join leat.channels c on c.id = x.channel_id and c.deleted_at is null
 $$;
 
--- Compares leat.dedup with the log. A dedup id lasts for the window that its channel had when the
--- message was published. A publish that raced with a change of the window may have used the previous one.
--- Returns the ids that differ: message_id and expires_at as the log has them, and held as the table has it.
+-- Compares leat.dedup with the log. A dedup id should last for the window that its channel had at publish time, or the
+-- previous window if the publish raced with a change. Returns the ids that differ: message_id and expires_at come from
+-- the log, and the column "held" is the stored row.
 create function leat_core.dedup_differences() returns table (
     channel_id integer, dedup_id text, message_id bigint, expires_at timestamptz, held leat.dedup, certain boolean)
 language plpgsql stable set search_path = '' set work_mem = '4MB' set plan_cache_mode = force_custom_plan set enable_nestloop = off as $$
@@ -57,7 +57,8 @@ begin
     where case
         when (h.d).message_id is null then p.expires_at > now_
         when (h.d).message_id = p.position then p.known and ((h.d).expires_at in (p.expires_at, p.otherwise)) is not true
-        -- The log no longer has the dedup id of an erased message.
+        -- A pseudonymized row with no match in the log is not a difference, because erasure removes the dedup id from
+        -- the log.
         else p.position is not null or not starts_with((h.d).dedup_id, 'leat-erased:') end;
 end
 $$;
@@ -72,8 +73,9 @@ language sql stable set search_path = '' as $$
     where d.certain
 $$;
 
--- Rebuilds leat.dedup from the log. Publishes continue meanwhile, and their rows take precedence. A message's link
--- copies, and their dead-lettering by an open circuit, are found by having the same timestamp as its event.
+-- Rebuilds leat.dedup from the log. Publishes continue meanwhile, and their rows take precedence. The stored publish
+-- result lists a message's copies, and whether an open circuit dead-lettered them; those events are recognized by
+-- having the same timestamp as the publish.
 create function leat_core.rebuild_dedup() returns void
 language sql set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
     with wrong as materialized (

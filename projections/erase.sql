@@ -120,7 +120,8 @@ begin
 end
 $$;
 
--- Removes the routing keys and headers of messages from the checkpoint, and keeps a new checkpoint out.
+-- Removes the routing keys and headers of messages from the checkpoint, and blocks new checkpoints until the
+-- transaction ends.
 create function leat_core.erase_in_checkpoint(ids bigint[]) returns void
 language plpgsql set search_path = '' as $$
 #variable_conflict use_column
@@ -187,7 +188,7 @@ declare
     causes jsonb := (
         select jsonb_object_agg(e.position, e.data - 'stack') from leat.events e where e.position = any (failures) and e.kind = 'message.dead_lettered');
     r      record;
-    channels integer[]; -- the channel of each unexpired dedup id in olds, whose pseudonym is in news
+    channels integer[]; -- parallel arrays: channel, unexpired dedup id (olds) and its pseudonym (news)
     olds     text[];
     news     text[];
 begin
@@ -219,7 +220,7 @@ begin
 
     for r in select * from jsonb_to_recordset(renames) x ("table" text, channel integer, old text, new text) where x."table" <> 'dedup' loop
         case r."table"
-        when 'producers' then -- the row under the producer's real name is newer than any under its pseudonym
+        when 'producers' then -- rename the producer to its pseudonym, replacing any older row of that name
             continue when not exists (select from leat.stream_producers p where p.channel_id = r.channel and p.producer = r.old);
             delete from leat.stream_producers p where p.channel_id = r.channel and p.producer = r.new;
             update leat.stream_producers p set producer = r.new where p.channel_id = r.channel and p.producer = r.old;
@@ -235,8 +236,8 @@ begin
 end
 $$;
 
--- Completes the erasures that happened after the restore point: their messages must not be delivered without a payload,
--- and their schedules must not run.
+-- After a restore, reapplies the erasures that happened after the restore point. It purges the erased messages, which
+-- would otherwise be delivered without a payload, and deletes the erased schedules.
 create function leat_core.finish_erasures() returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -250,8 +251,8 @@ begin
 end
 $$;
 
--- Replaces the dedup ids of erased messages by their pseudonyms, under which leat.dedup has them until
--- their window ends. A publish calls this only before leat.channels.erased_until.
+-- Returns dedup_ids with the ids of erased messages replaced by their pseudonyms, because leat.dedup stores them in
+-- that form until the dedup window ends. A publish calls this only until the time in leat.channels.erased_until.
 create function leat_core.mask_dedup(channel integer, now_ timestamptz, dedup_ids text[]) returns text[]
 language plpgsql stable as $$ -- runs under its callers' settings
 begin

@@ -1,11 +1,12 @@
--- What an erasure does to the index of versioned streams. messages is a list of erasure.Message, and wanted has their keys:
+-- These functions update the key version index of streams for an erasure. Their "messages" argument is a JSON array of
+-- erasure.Message. "wanted" lists the routing keys of those messages, each with these fields:
 --
---   selected  all messages of the key are erased, also those that have left the log
+--   selected  all messages of the key are being erased, including those no longer in the log
 --   erased    how many of its messages the erasure has found
---   stays     an old seal or leat_core.keys_in_history needs the key
+--   stays     the key must be kept, for an old hash-chain seal or for trimmed messages (leat_core.keys_in_history)
 
--- Returns the wanted keys of versioned streams, with their erased messages. others is true if the stream has further
--- messages with the key.
+-- Returns the keys of versioned streams that an erasure affects, with the offsets and versions of their erased
+-- messages. The column "others" is true if the stream has further messages with the key.
 create function leat_core.erased_keys(wanted jsonb, messages jsonb)
 returns table (channel integer, name text, selected boolean, erased bigint, stays boolean, offsets bigint[], versions bigint[], last bigint,
     head bigint, tombstone bigint, others boolean)
@@ -27,8 +28,9 @@ language sql stable as $$
     ) e
 $$;
 
--- Returns the keys that are still needed, but only by messages that retention has trimmed, and blocks retention on
--- their streams. This may read a stream's whole history, so an erasure calls it before it blocks publishers.
+-- Of the keys that an erasure affects, returns those whose only surviving messages have been trimmed from the stream by
+-- retention. It also locks the streams against retention. This may read a stream's whole history, so an erasure calls
+-- it before it blocks publishers.
 create function leat_core.keys_in_history(wanted jsonb, messages jsonb) returns table (channel_id integer, routing_key text)
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
@@ -61,9 +63,10 @@ begin
 end
 $$;
 
--- Removes erased messages from the version index. A key with no other messages is removed entirely, and the erasure
--- uses up a version. Returns the remaining keys with their versions. If an erased message had a key's latest version,
--- or its latest trimmed one, a tombstone replaces it, as recorded by a stream.indexed event.
+-- Removes erased messages from the key version index. A key with no other messages is removed entirely, and its next
+-- version is marked as spent, so that it is never assigned. Returns the keys that remain, and so keep their versions.
+-- If an erased message held a key's latest version, or its latest trimmed one, a tombstone preserves that version, as
+-- recorded by a stream.indexed event.
 create function leat_core.forget_versions(wanted jsonb, messages jsonb, actor text) returns table (channel_id integer, routing_key text)
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column

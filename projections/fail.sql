@@ -57,8 +57,8 @@ begin
 end
 $$;
 
--- Removes the messages of locked runs (message batches) whose time to live is over. Makes dead letters of them if the
--- policy of the queue says so. The caller has checked the queue with leat_core.queues_losing_target.
+-- Removes the expired messages of locked runs (message batches), or dead-letters them if the queue's policy says so.
+-- The caller has checked that the dead-letter channel is not being deleted (leat_core.queues_losing_target).
 create function leat_core.expire_runs(channel leat.channels, now_ timestamptz, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin

@@ -1,10 +1,11 @@
 -- While a session holds an old snapshot, the indexes keep dead entries for removed messages, and a scan from the front
--- of a queue reads them all. A floor is a low-water mark for the live entries. It never becomes invalid, because any
--- row that becomes ready below it later is marked with the current position in the column returned.
+-- of a queue reads them all. To skip them, scans start at a floor: a stored low-water mark for the live entries. A row
+-- that later becomes ready below the floor is still found, because its "returned" column is set to the current log
+-- position, and readers lower the floor to include such rows.
 
--- Returns the log position to store in the column returned when a message batch or FIFO key becomes ready.
--- leat_core.fence keeps the settled position (up to which all writers have finished) below it until this transaction
--- ends, so no floor (lower bound of queue scans) can skip the row.
+-- Returns the log position to store in the "returned" column when a message batch or FIFO key becomes ready. It first
+-- calls leat_core.fence, so that this position counts as still being written until the transaction ends. That keeps a
+-- concurrently raised floor (lower bound of queue scans) from hiding the row.
 create function leat_core.return_position() returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -14,10 +15,12 @@ begin
 end
 $$;
 
--- Returns the floor of a queue, where its scans start: the lowest id that a ready message can have, per priority
--- (indexed by rank + 1), and the earliest delivery that can be in flight. A FIFO queue has one id, for the first
--- messages of its keys. All are null if the queue has no floor. returns counts the rows that have become ready since
--- the floor was stored.
+-- Returns the floor of a queue, which is where its index scans start, or nulls if it has none:
+--
+--   ids       the lowest id that a ready message can have, per priority (indexed by rank + 1);
+--             a FIFO queue has a single bound, for the first messages of its keys
+--   delivery  the earliest delivery that can still be in flight
+--   returns   the number of rows that have become ready since the floor was stored
 create function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
@@ -40,8 +43,9 @@ begin
 end
 $$;
 
--- Returns the runs (message batches) and lanes (FIFO keys) that became ready after a position, each with the index of
--- the floor entry (lower bound of a scan) that it affects. The planner inlines this function and the next two.
+-- Finds the runs (message batches) and lanes (FIFO keys) that became ready after a position, and so may lie below the
+-- point where queue scans start. Returns the first message id of each, and its index in the per-priority array of those
+-- starting points. The planner inlines this function and the next two.
 create function leat_core.returned_after(queue integer, since bigint) returns table (place integer, id bigint)
 language sql stable as $$
     select r.rank + 1, r.first_id from leat.queue_runs r where r.channel_id = queue and r.returned > since
@@ -108,8 +112,9 @@ begin
         select r.delivery from leat_core.leased_runs(channel.id, known.delivery) r where r.delivery <= raised.position order by r.delivery limit 1),
         raised.position + 1);
     if exists (select from leat_core.returned_after(channel.id, raised.position) offset 1000) then
-        -- An open transaction keeps the floor (lower bound of queue scans) from advancing. Store a floor without ids,
-        -- so that polls need not read all the rows that have become ready since.
+        -- An open transaction is holding back the floor (lower bound of queue scans), and over 1,000 rows have become
+        -- ready since. Every poll would have to check those to apply the floor, so store it without bounds on the
+        -- message ids.
         raised.position := 9223372036854775807;
     elsif channel.mode = 'fifo' then
         select l.head_id into first

@@ -1,12 +1,13 @@
--- Whether a snapshot that an application has made of a key still matches the key's history. The application stores it with
--- the basis of the load that it came from, which is an array of:
+-- Checks whether an application's snapshot of a stream key still matches the key's history. Loading a key returns a
+-- fingerprint of its history, called the basis, which the application stores with the snapshot. It is an array of:
 --
 --   1  the time at which the stream was declared, in microseconds
 --   2  the stream's epoch
 --   3  the number of erased versions of the key
 --   4  leat_core.erasure_mark when those were counted, or -1. While it stays the same, they are not counted again.
 
--- Returns a position that moves with each erasure, because erasures commit in order. It also moves when a partition closes.
+-- Returns a marker for detecting new erasures: the position of the latest one, which always advances because erasures
+-- commit in order. Closing a log partition also advances the marker.
 create function leat_core.erasure_mark() returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off as $$
 begin
@@ -25,9 +26,13 @@ begin
 end
 $$;
 
--- Returns the current basis of a key (a fingerprint of its history), and whether an application snapshot is still
--- valid. taken is the version of that snapshot, and known is the basis stored with it. Retention has removed the
--- versions up to trimmed. spent has the version and the highest version of the key's rows in leat.spent_versions.
+-- Returns the current basis of a key (a fingerprint of its history), and whether an application's snapshot of the key
+-- is still valid. Arguments:
+--
+--   trimmed  the last version that retention has removed
+--   spent    the key's (version, highest) pairs from leat.spent_versions
+--   taken    the version at which the snapshot was taken
+--   known    the basis stored with the snapshot
 create function leat_core.key_basis(
     channel integer, key text, head bigint, trimmed bigint, spent bigint[], taken bigint, known bigint[], out basis bigint[], out valid boolean
 )
@@ -61,7 +66,7 @@ begin
         valid := valid and not exists (select from leat.channels c where c.name = stream.name and c.id <> channel and c.versioned);
     end if;
 
-    if head - low >= 100 then -- below 100 versions, recounting erased ones is faster than checking for erasures
+    if head - low >= 100 then -- for fewer versions, a recount is cheaper than validating the cached erasure count
         mark := leat_core.erasure_mark();
     end if;
     if mark >= 0 and (known[1], known[2], known[4]) = (stream.declared, stream.epoch, mark) and valid then

@@ -10,16 +10,16 @@ language sql stable as $$
     order by r.first_id
 $$;
 
--- Updates the lanes (state rows) of FIFO keys after their messages have moved. counts says how many messages of a key
--- are no longer in flight. heads has the id from which on messages of a key wait again. null means that there are no
--- such messages. channels has one element for each key, or one element for all keys.
+-- Updates the lanes (state rows) of FIFO keys after their messages have changed state. Per key, the counts array has
+-- the number of messages no longer in flight, and the heads array the lowest requeued id; null means none. The channels
+-- array has one element per key, or one for all keys.
 --
--- If a lane has no messages in flight, its next waiting message becomes its head, or else the probe of its circuit,
--- which a claim will recover. An empty lane is marked as gone, and the sweeper deletes it. The caller holds the lanes.
--- Returns whether a claim has anything to do in one of them now.
+-- A lane with nothing in flight gets a new head: its next waiting message, or else its circuit's probe (trial message),
+-- which a claim will recover. An empty lane is marked for the sweeper to delete. The caller has locked the lanes.
+-- Returns whether any of them is now ready for a claim.
 --
--- The statement looks up rows with lateral and limit, and changes them by ctid. With a join, the planner could begin at
--- the wrong table, and read all lanes or all runs.
+-- The statement looks up rows with LATERAL and LIMIT, and updates them by ctid. With a join, the planner could start
+-- from the wrong table and scan all of leat.lanes or leat.queue_runs.
 create function leat_core.free_lanes(
     now_     timestamptz,
     channels integer[],
@@ -33,9 +33,10 @@ declare
     seen record;
     room boolean := leat_core.room_for_locks(least(coalesce(cardinality(keys), 0), case when channels[1] = all (channels) then 1024 end));
 begin
-    -- An empty lane (FIFO key) is marked as gone only if this transaction gets its append lock, and the next statement
-    -- still finds it empty. Otherwise it stays parked behind the other lanes. It also stays at isolation levels above
-    -- read committed, where the next statement cannot see new messages.
+    -- Mark an empty lane (FIFO key) for deletion only if no publish can be adding to it: this transaction must get its
+    -- append lock, and the next statement must still find it empty. Otherwise it is kept, and ordered after the other
+    -- lanes. It is always kept at isolation levels above read committed, where the next statement cannot see new
+    -- messages.
     select array_agg(l.tid) as lanes, array_agg(l.head_id) as heads, array_agg(l.in_flight) as in_flight,
         array_agg(case
             when l.in_flight = 0 and current_setting('transaction_isolation') = 'read committed'
@@ -108,9 +109,9 @@ begin
 end
 $$;
 
--- Locks the lanes (state rows) of FIFO keys, and makes the lanes that are missing. Returns the keys whose lanes are
--- locked now. The caller has to fill the new lanes, or to free them. The function skips lanes that another transaction
--- holds. It also skips a missing lane while another transaction publishes to the key: that transaction makes the lane.
+-- Locks the lanes (state rows) of FIFO keys, creating any that are missing, and returns the keys that it locked. The
+-- caller must add messages to the new lanes or release them with leat_core.free_lanes. It skips lanes that another
+-- transaction has locked, and missing lanes that a concurrent publish to the key will create.
 create function leat_core.hold_lanes(queue integer, keys text[]) returns text[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -195,8 +196,8 @@ language plpgsql as $$ -- runs under its callers' settings
 declare
     runs tid[];
 begin
-    -- Lanes (FIFO keys) are locked before runs (message batches), as everywhere. The deletion waits for transactions
-    -- that hold a run. Such a transaction may leave new runs, which only the next pass finds.
+    -- Lock lanes (FIFO keys) before runs (message batches), which is the usual lock order. Then delete runs until none
+    -- are left, because a transaction that the delete waits for may create new ones.
     perform from leat.lanes l where l.channel_id = channel order by l.routing_key for update;
     loop
         runs := array( -- each branch has its own index, so the rows of other queues are not read

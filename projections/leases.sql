@@ -1,9 +1,10 @@
--- A lease is written before its delivery commits, but the consumer gets the messages only afterwards. If the commit was
--- slow, the broker calls this function first. Meanwhile its row in leat.slow_commits keeps the sweeper from ending the lease.
+-- Restarts leases that have lost more than a tenth of their duration to a slow commit, even if they have expired. The
+-- leases array has the duration for each delivery (null: the queue's lease), and allowance is extra time for this
+-- call's own commit. Returns the messages that each delivery still has.
 --
--- Restarts the leases that have lost more than a tenth of their length, even if they are over. leases has the length
--- for each delivery (null: the lease of the queue). allowance is added for the commit of this call. Returns the
--- messages that each delivery still has.
+-- A lease starts before its delivery commits, but the consumer gets the messages only afterwards. So after a slow
+-- commit, the broker calls this before handing them over. Until then, its row in leat.slow_commits keeps the sweeper
+-- from ending the lease.
 create function leat_core.restart_leases(queue integer, deliveries bigint[], leases interval[], allowance interval)
 returns table (delivery bigint, message_ids bigint[], lease_until timestamptz)
 language plpgsql

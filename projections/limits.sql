@@ -4,13 +4,13 @@
 -- Publishes to such a queue wait for each other, so that the limit holds exactly. All other changes only
 -- add a row to leat.queue_sizes. They need no lock of the queue.
 
--- Decides which requests fit into the targets that have a limit. A message gets queue_full if one of its target queues
--- is full, and over_limit if its request exceeds the limit itself. refusers names that queue. The caller has locked the
--- queues in an earlier statement.
+-- Decides which publish requests fit into the target queues that have a size limit. A message gets the status
+-- queue_full if one of its queues is full, and over_limit if its request alone exceeds the limit. The refusers array
+-- names that queue for each message. The caller has locked the queues in an earlier statement.
 --
--- With separately, a queue rejects only its own copy, and the message is stored if it has another destination. Rejected
--- copies are removed from the results msg_indexes, channels and keys, except those in bounced, which are to be dead-lettered.
--- bounced maps queue ids to lists of messages.
+-- If separately is true, a queue rejects only its own copy, and the message is stored if it has another destination.
+-- Rejected copies are removed from the route arrays (msg_indexes, channels and keys), unless they are to be
+-- dead-lettered. The bounced result lists those by queue id.
 create function leat_core.check_limits(
     targets leat.channels[], alive boolean, wait boolean, oversized boolean, separately boolean, published_to integer,
     inout msg_indexes integer[], inout channels integer[], inout keys text[], requests integer[], payloads bytea[],
@@ -65,8 +65,8 @@ begin
                 leat_core.excess(size.messages + request.messages - room, queue.limit_messages, queue.amqp, 'x-max-length'),
                 leat_core.excess(leat_core.bytes_beyond(room, size.messages + request.messages, size.bytes + request.bytes),
                     queue.limit_bytes, queue.amqp, 'x-max-length-bytes'),
-                -- A message that even the empty queue would reject is rejected regardless of the consumers' free
-                -- capacity.
+                -- Reject a message that exceeds the limit all by itself, even if waiting consumers could take it at
+                -- once.
                 case when room > 0 then greatest(leat_core.excess(1, queue.limit_messages, queue.amqp, 'x-max-length'),
                     leat_core.excess(request.bytes / request.messages, queue.limit_bytes, queue.amqp, 'x-max-length-bytes')) end)
             then
@@ -111,8 +111,9 @@ begin
 end
 $$;
 
--- Adds the incoming messages, except dead letters, to the sizes of the target queues that have a limit. Older messages
--- make room for publishes if the overflow policy says so, and in queues of AMQP clients also for dead letters.
+-- Adds the incoming messages, except those dead-lettered on arrival, to the sizes of the target queues that have a
+-- limit. If the overflow policy says so, it evicts older messages to make room for published ones. In AMQP queues, it
+-- also does so for dead letters forwarded to the queue.
 create function leat_core.grow_queues(
     now_ timestamptz, targets leat.channels[], msg_indexes integer[], channels integer[], dead boolean[], origins bigint[],
     ids bigint[], cause text, bounced jsonb
@@ -134,7 +135,8 @@ begin
         elsif cause is null then
             perform leat_core.drop_oldest(queue.id, now_, ids[1]);
         elsif cause = 'dead_letter' and queue.amqp is not null then
-            -- The caller has locked rows of leat.queue_runs, so waiting for the append lock could deadlock.
+            -- Merge the size rows only if the append lock is free. Waiting could deadlock, because the caller has
+            -- locked rows of leat.queue_runs.
             if leat_core.try_append_lock(leat_core.append_lock(queue.id, '')) then
                 perform leat_core.merge_size(queue.id);
             end if;
@@ -183,9 +185,9 @@ begin
 end
 $$;
 
--- Removes the oldest messages of a queue until the others keep the limit, or makes dead letters of them, if
--- the queue has such a policy. Ready messages with an id below before go first, then delayed ones, and then all
--- others. Skips messages that a consumer gets at this moment, or has room for, because they leave anyway.
+-- Drops or dead-letters the oldest messages of a queue, as its overflow policy says, until the queue is within its
+-- limit. Ready messages with id < before go first, then delayed ones, then all others. Skips messages that a consumer
+-- is claiming or has room for, because they are about to leave anyway.
 create function leat_core.drop_oldest(queue integer, now_ timestamptz, before bigint default 9223372036854775807) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -297,10 +299,9 @@ language sql stable as $$
       and (w.messages, w.bytes) is distinct from (s.messages, s.bytes)
 $$;
 
--- Corrects the sizes of queues with a limit. This is necessary after a rebuild, and when a queue gets a
--- limit. Requests that were under way at that moment may have missed the limit, so brokers call this
--- function again (sizes.go). Only one transaction at a time may do so: two of them would correct the
--- same fault twice.
+-- Corrects the recorded sizes of queues with a limit, as needed after a rebuild or when a queue gets a limit. Requests
+-- in progress at that moment may not have seen the limit and go uncounted, so brokers call this again later (sizes.go).
+-- Calls must not overlap, or the same correction would be applied twice.
 create function leat_core.mend_sizes(queue integer default null) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin

@@ -9,8 +9,8 @@ language sql immutable as $$
     select 2048
 $$;
 
--- Lowers size, the number of messages per queue row, until any that many neighbours in the ascending array ids differ
--- by less than leat_core.mixed_width.
+-- Reduces the number of messages per queue row (size) until the ids within any row would differ by less than
+-- leat_core.mixed_width. ids must be in ascending order.
 create function leat_core.narrow_size(ids bigint[], inout size integer)
 language plpgsql immutable as $$
 begin
@@ -64,8 +64,8 @@ language sql stable as $$
     select * from fronts f where f.first_id is not null
 $$;
 
--- Returns ranges that include the ids of all messages that a queue has got with a key, from the id low on. Returns null
--- if that takes more log lookups than the parameter most allows.
+-- Returns id ranges that cover all messages with a given routing key and id >= low that have entered a queue. Returns
+-- null if that would exceed the budget of log lookups (most).
 create function leat_core.key_ids(queue integer, key text, low bigint, most integer) returns int8multirange
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
@@ -77,8 +77,8 @@ begin
     if tail = low or tail < leat_core.active_from() then
         return int8multirange(int8range(low, null));
     end if;
-    -- Copies get their ids before their event gets its position, so an event in the unindexed tail of the log may list
-    -- ids from before that tail.
+    -- Include all ids in the unindexed tail of the log, and extend the range down to the lowest id of a copy logged
+    -- there, because copies get their ids before their event gets its position.
     select int8multirange(int8range(least(tail, min(e.id)), null)) into ids
     from (
         select case when e.kind = 'message.copied' then e.message_ids[1] end as id

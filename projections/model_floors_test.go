@@ -13,8 +13,9 @@ select c.id, (select coalesce(sum(cardinality(r.ids)), 0) from leat.queue_runs r
 from leat.channels c
 where c.kind = 'queue' and c.deleted_at is null`
 
-// beginStep may raise the queues' floors (the lower bounds of their scans). It returns a check for the end of the step:
-// nothing lies below a floor, and the events of the step tell how the lengths of the queues have changed.
+// beginStep randomly raises the queues' floors (the lower bounds of their scans). It returns a function to call after
+// the test step, which checks that no message lies below a floor, and that the step's events account for the change in
+// each queue's length.
 func (m *model) beginStep(t *rapid.T) (check func()) {
 	if rapid.Bool().Draw(t, "raise floors") {
 		m.exec(t, `select leat_core.raise_floor(c) from leat.channels c where c.kind = 'queue' and c.deleted_at is null`)

@@ -64,7 +64,8 @@ func (m *model) remember(t *rapid.T) {
 	m.past = append(m.past, r)
 }
 
-// snapshot takes the snapshots that are due, and one more that may lie within a transaction.
+// snapshot takes the snapshots that are due, and one more at a random recent position, which may fall between two
+// events of one transaction.
 func (m *model) snapshot(t *rapid.T) {
 	require.NoError(t, m.views.Snapshot(context.Background(), 0))
 	m.exec(t, `select leat_core.take_snapshot(leat_core.settled_position() - $1)`, rapid.IntRange(0, 12).Draw(t, "positions before the end"))

@@ -476,8 +476,8 @@ func (m *model) change(t *rapid.T, what string) {
 	m.sweep(t)
 }
 
-// set changes settings that count for messages which come later, and sets or removes a limit that the queue never
-// reaches. So the sizes of queues are compared, too.
+// set randomly changes a queue's TTL and maximum priority, which affect only later messages. It also sets or removes a
+// limit too high to reach, so that queue size tracking is tested too.
 func (m *model) set(t *rapid.T) {
 	queue := rapid.SampledFrom(modelQueues).Draw(t, "queue")
 	limits := rapid.SliceOfN(rapid.SampledFrom([]int{0, 1_000_000}), 2, 2).Draw(t, "limits")
@@ -487,7 +487,7 @@ func (m *model) set(t *rapid.T) {
 		queue, limits[0], limits[1], m.mortal[queue], rapid.SampledFrom([]int{0, 4, 9}).Draw(t, "most"))
 }
 
-// erase erases a message and all its copies. Streams keep their place.
+// erase erases a message and all its copies. In a stream, an erased message still occupies its offset.
 func (m *model) erase(t *rapid.T) {
 	origins := slices.Clone(m.stream.origins)
 	for _, message := range m.messages {
@@ -570,7 +570,7 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 	// only a few cases.
 	few := sealed && testing.Short()
 	rapid.Check(t, func(rt *rapid.T) {
-		if few && tried == passed && passed >= 5 { // after a failure, rapid needs every call to shrink the case
+		if few && tried == passed && passed >= 5 { // skip cases only while all pass: after a failure, rapid needs them for shrinking
 			return
 		}
 		if few && tried > 0 {

@@ -27,12 +27,12 @@ begin
 end
 $$;
 
--- Picks messages of a standard queue that bounds how many messages of a routing key are in flight. The keys take turns:
--- the first one is behind the last key of the last delivery. Within a key, higher priorities come first. So a key with
--- many messages does not hold up the others.
+-- Picks messages from a standard queue that limits in-flight messages per routing key. Keys are served round-robin,
+-- starting after the last key of the previous delivery, so a busy key cannot starve the others. Within a key, higher
+-- priorities come first.
 --
 -- A claim locks the keys that it serves, and counts their messages in flight in a later statement. It skips keys that
--- another claim holds. from_ids and leased are the lower bounds of the scans, from leat_core.floor_of.
+-- another claim holds. The arguments from_ids and leased are the lower bounds of the scans, from leat_core.floor_of.
 create function leat_core.pick_in_turn(
     channel leat.channels, now_ timestamptz, wants integer[], routing_keys text[], from_ids bigint[], leased bigint, grain integer
 ) returns leat.pick[]
@@ -158,7 +158,7 @@ set enable_sort = off as $$
 declare
     channel  leat.channels;
     from_ids bigint[];
-    front    record; -- the first ready rows of the queue; if that is all, no per-key lookup is needed
+    front    record; -- the queue's first ready rows; if there are no more, per-key lookups are skipped
 begin
     select c.* into channel from leat.channels c where c.id = queue and c.deleted_at is null and exists (select from leat.views_alive);
     if not found then

@@ -129,9 +129,8 @@ begin
 end
 $$;
 
--- Divides the picked messages among the requests, which want more messages than there are. The
--- requests get even shares, but at least grain messages each. The first requests are served
--- first, so the last ones may get nothing.
+-- Divides the picked messages among the requests when there are too few for all. Shares are equal, but no smaller than
+-- the minimum batch size (grain). Requests are served in order, so the last ones may get nothing.
 create function leat_core.share(picks leat.pick[], wants integer[], grain integer) returns leat.pick[]
 language plpgsql as $$
 declare

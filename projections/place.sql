@@ -65,8 +65,8 @@ begin
 end
 $$;
 
--- Adds parcels (batches of new messages) to their FIFO queues, whose keys the caller has locked. Returns for each id of
--- arrived whether an open circuit has dead-lettered it, or null if that happened to none.
+-- Adds parcels (batches of new messages) to their FIFO queues, whose keys the caller has locked. Returns one flag per
+-- message id in the arrived array: whether an open circuit dead-lettered it. Returns null if none was dead-lettered.
 create function leat_core.place_fifo(now_ timestamptz, parcels leat.parcel[], queues integer[], arrived bigint[], alive boolean, wait boolean)
 returns boolean[]
 language plpgsql as $$ -- runs under its callers' settings
@@ -125,9 +125,9 @@ create function leat_core.apply_circuits(now_ timestamptz, parcels leat.parcel[]
 language plpgsql as $$ -- runs under its callers' settings
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
-        -- An old snapshot may show a circuit that has closed since. A message that died now would
-        -- lose its place in the order of its key. So this statement gets a serialization failure
-        -- then.
+        -- The snapshot of this transaction may show a circuit as open although it has since closed, and dead-lettering
+        -- a message then would break the order of its key. Briefly lock the circuit rows, to get a serialization
+        -- failure in that case.
         begin
             perform from unnest(parcels) p
             join leat.circuits c on c.channel_id = p.channel_id and c.routing_key = any (p.keys)
@@ -200,7 +200,7 @@ begin
         select u.ctid as tid, u.*, c.id is not null as alive
         from leat.unplaced u
         left join leat.channels c on c.id = u.channel_id and c.deleted_at is null
-        where u.fifo -- skip rows of standard queues that were added since those were moved
+        where u.fifo -- standard queues were handled above; any newer rows of theirs wait for the next call
         order by u.first_id
         for update of u
     loop
@@ -216,8 +216,8 @@ begin
                 waiting.expires_at, waiting.ids, waiting.origins, waiting.headers, waiting.delivery, waiting.cause, waiting.died_at;
             if waiting.state <= $DELAYED then
                 perform leat_core.make_lanes(waiting.channel_id, array[waiting.routing_key], waiting.first_id, waiting.state, waiting.due_at);
-                -- The circuit of the key may have opened after the publish. Then the sweeper
-                -- looks for these messages.
+                -- If the circuit of the key has opened since the publish, flag it so that the sweeper dead-letters
+                -- these messages.
                 update leat.circuits c set late_arrivals = true
                 where c.channel_id = waiting.channel_id and c.routing_key = waiting.routing_key and c.state <> 'closed' and not c.late_arrivals;
             end if;

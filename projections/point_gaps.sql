@@ -1,4 +1,5 @@
--- What the log knows about a read model that stores its own offsets. See queries/internal/align.
+-- Functions that use the log to find messages missed by an application's read model that stores its own offsets. See
+-- queries/internal/align.
 
 -- Returns the offsets that a point has passed on purpose since a position: parked and skipped messages, and those that a reset
 -- has jumped over. A later reset to an earlier offset brings them back.
@@ -25,8 +26,9 @@ begin
 end
 $$;
 
--- Returns the first offset from low to high whose message a read model should have, or null. gaps has an element for each
--- partition: the offsets that the read model has not applied. A message counts only if every filter since its publication selects it.
+-- Returns the first offset in [low, high) whose message a read model should have applied but has not, or null. The gaps
+-- array has the range of unapplied offsets for each partition. A message counts only if it matches every filter that
+-- the replication point has had since it was published.
 create function leat_core.first_missing(p leat.points, gaps int8range[], low bigint, high bigint) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
@@ -38,7 +40,7 @@ begin
     end if;
     low := lower(wanted);
     if cardinality(gaps) = 1 and p.match is null and not exists (select from leat_core.stream_messages(p.channel_id, low, 1)) then
-        return low; -- the message is gone from the log, but a point without a filter needed it
+        return low; -- the message has left the log, but with no filter it must have matched
     end if;
     return (
         with filters as materialized (

@@ -50,9 +50,9 @@ begin
 end
 $$;
 
--- Recovers the probe (trial message) of a half-open circuit for a poll, which has locked the key in leat.lanes, and
--- returns whether it did. idle means that the key has no admitted message waiting. If the probe is no longer a dead
--- letter either, it was purged or redriven, and the sweeper tries the next dead letter.
+-- Recovers the dead letter that a half-open circuit has chosen as its probe (trial message), and returns whether it
+-- did. The calling poll has locked the key in leat.lanes, and sets idle if no message that the circuit lets through is
+-- waiting. A probe that is neither waiting nor dead was purged or redriven, so the sweeper tries the next dead letter.
 create function leat_core.recover_probe(queue integer, key text, probe bigint, idle boolean, now_ timestamptz) returns boolean
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -78,8 +78,9 @@ begin
 end
 $$;
 
--- Starts the cool-down of circuits that were blocked by one of these messages, which are no longer dead letters. Purges
--- and redrives do not lock the key in leat.lanes, so the circuit's row lock orders the event among those of its key.
+-- Starts the cool-down of open circuits that could not schedule a probe (trial delivery) because of one of these
+-- messages, now that they are no longer dead letters. Purges and redrives do not lock the key in leat.lanes, so it is
+-- the circuit's row lock that keeps the resulting event in order with the key's other events.
 create function leat_core.resume_probes(queue integer, keys text[], ids int8multirange, now_ timestamptz, actor text) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

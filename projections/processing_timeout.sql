@@ -1,13 +1,13 @@
 -- The processing timeout of a queue is an upper bound on leases: neither a claim nor an extension reaches beyond it.
 -- So the sweeper finds these attempts as it finds all expired leases.
 
--- Extends the leases of locked messages to until, capped by their processing timeout. running gives, for each receipt,
--- how long a handler has had the message; null means since delivery. runs and statuses come from
--- leat_core.hold_receipts. Returns each receipt's lease deadline. For a receipt that is not in flight, a past deadline
--- means that it has timed out.
+-- Extends the leases of locked messages to the deadline "until", capped by their processing timeout. The "running"
+-- array gives, per receipt, how long a handler has had the message; null means since delivery. The locked queue rows
+-- (runs) and receipt statuses come from leat_core.hold_receipts. Returns each receipt's lease deadline. For a receipt
+-- that is not in flight, a past deadline means that it has timed out.
 --
--- A message keeps its current lease, for at most one timeout from now. After a slow commit, that lease is all the time
--- that the consumer gets, because the timeout may have passed before the message reached it.
+-- The cap does not shorten a current lease, except to one timeout from now. This matters after a slow commit: the
+-- timeout may have passed before the message reached the consumer, so that lease is all the time it gets.
 create function leat_core.extend_to_timeout(
     channel        leat.channels,
     now_           timestamptz,

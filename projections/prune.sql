@@ -33,7 +33,7 @@ begin
         where c.ctid = any (array(
             select x.ctid from leat.circuits x where x.state = 'closed' and x.changed_at < horizon limit page for update skip locked))
         returning 1
-    ), republishes as ( -- an unfinished republish can be resumed as long as the log has its range
+    ), republishes as ( -- delete old republishes, except unfinished ones that can still be resumed from the log
         delete from leat.republishes r
         where r.id in (
             select x.id from leat.republishes x
@@ -46,8 +46,9 @@ begin
 end
 $$;
 
--- Deletes the rows of leat.message_causes whose effect retention has dropped. Other rows stay, so it pages through the
--- table by cause, about page rows at a time, starting at the cursor after. Returns the next cursor, or null.
+-- Deletes the rows of leat.message_causes for which retention has dropped the caused message. Since other rows stay, it
+-- pages through the table by cause id: after is the cursor, and page the approximate page size. Returns the next
+-- cursor, or null.
 create function leat_core.prune_causes(after bigint, page integer) returns bigint
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
 declare

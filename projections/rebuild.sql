@@ -16,7 +16,7 @@ begin
     delete from leat.queue_runs;
     delete from leat.lanes;
     delete from leat.wide_runs;
-    delete from leat.queue_floors; -- these scan lower bounds rely on the column returned, which rebuilt rows lack
+    delete from leat.queue_floors; -- reset the scan start points: they rely on queue_runs.returned, which a rebuild loses
     by_key := array(select c.id from leat.channels c where c.key_concurrency > 0 and c.deleted_at is null);
     with placed as (
         delete from leat.unplaced
@@ -75,10 +75,9 @@ begin
         group by r.channel_id, r.routing_key
     ) l;
 
-    -- leat.circuits is not emptied, so its rows are wrong only if a user has changed them by
-    -- hand. If a row is missing, the circuit comes back without the messages that it had
-    -- admitted. These messages become dead letters again, except the probe of a half-open
-    -- circuit.
+    -- Repair leat.circuits from the log. A rebuild does not empty this table, so only manual edits can make it wrong. A
+    -- recreated row loses its list of messages allowed through the circuit, so those are dead-lettered again, except
+    -- the probe (trial message) of a half-open circuit.
     lock table leat.circuits in share row exclusive mode;
     delete from leat.circuits c
     where c.state <> 'closed'
@@ -105,11 +104,11 @@ begin
 end
 $$;
 
--- Empties the queue views. leat_core.rebuild_views has to fill them again. Call
--- this function through eventstore.Exclusive.
+-- Empties the queue views. leat_core.rebuild_views has to fill them again. Call this function through
+-- eventstore.Exclusive.
 --
--- truncate waits for every open transaction that has read leat.views_alive, and a delete would
--- not. Such a transaction may still write to the views. truncate needs the owner's rights.
+-- It uses TRUNCATE because, unlike DELETE, that waits for every open transaction that has read leat.views_alive and so
+-- may still write to the views. TRUNCATE needs the owner's privileges, hence security definer.
 create function leat_core.lose_views() returns void
 language plpgsql security definer set search_path = '' as $$
 begin
@@ -195,9 +194,8 @@ begin
     if settled - before < greatest(least_growth, held / 2, 1) or drawn - settled > 100000 then
         return null;
     end if;
-    -- There is no checkpoint while the log has messages that are not in the views yet. The
-    -- statement that copies the views checks this itself, because an open publish may commit at
-    -- any moment.
+    -- Skip the checkpoint if any messages still wait in leat.unplaced, because the views lack them. This is checked in
+    -- the same statement that copies the views, because an open publish may commit at any moment.
     with made as (
         insert into leat.checkpoints (position, included)
         select settled, coalesce(array_agg(e.position), '{}') from leat.events e where e.position > settled

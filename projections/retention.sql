@@ -51,8 +51,9 @@ begin
 end
 $$;
 
--- Returns everything that pins the log against retention, each with the oldest position that it needs. With messages,
--- the function reads all of leat.queue_runs. Without, it returns only the pins that need whole partitions.
+-- Returns everything that pins the log against retention, each with the oldest position that it needs. If the messages
+-- argument is true, this includes queued messages, which takes a full scan of leat.queue_runs. Otherwise it returns
+-- only the pins that need whole partitions.
 create function leat_core.log_pins(messages boolean default true) returns table (what text, channel text, pin bigint)
 language plpgsql set search_path = '' set jit = off as $$
 begin
@@ -86,7 +87,7 @@ begin
     where messages and d.expires_at > clock_timestamp()
     group by c.id, c.name
     union all
-    -- An asynchronous projection continues after its position, even if it is stopped now.
+    -- Retain the events that an asynchronous projection has not processed yet, even if it is stopped.
     select 'projection', p.name, p.position + 1
     from leat.projections p
     where p.state <> 'retired'
@@ -118,7 +119,7 @@ begin
     where not r.finished and r.next <= r.last and r.changed_at > clock_timestamp() - interval '1 day'
     group by c.id, c.name
     union all
-    -- A rebuild reads the events after the checkpoint.
+    -- Retain the events after the latest checkpoint, because a rebuild replays them.
     select 'checkpoint', null, max(k.position) + 1
     from leat.checkpoints k
     having count(*) > 0;

@@ -146,10 +146,10 @@ begin
             from (select distinct u.channel, u.key from unnest(at_channels, at_keys) u (channel, key)) d;
 
             with recursive walk (m, prefix, many, word, hashes) as (
-                -- walk finds the pattern prefixes that match the first words of a key. prefix has a dot after each
-                -- word, word counts the matched words of the key, and many means that the prefix ends with #. union
-                -- removes rows that are reached in several ways. Each # multiplies the rows, so the walk stops at the
-                -- second one, and the patterns with that prefix are tested one by one.
+                -- Find the topic pattern prefixes that match the first words of each key. In each row, "prefix" has a
+                -- dot after every word, "word" is the number of key words matched, and "many" means that the prefix
+                -- ends with #. UNION removes rows that are reached in several ways. Each # multiplies the rows, so the
+                -- recursion stops at the second one, and the patterns with that prefix are tested one by one.
                 select k.m::integer, '', false, 0, 0 from unnest(channels_) with ordinality k (channel, m)
                 union
                 select w.m, s.*
@@ -212,8 +212,8 @@ begin
                       select from jsonb_each(l.headers) p
                       where (l.header_mode = 'any') = case
                           when p.value = 'null' then h.headers ? p.key
-                          -- RabbitMQ compares whole values. The header amqp-values holds the original form of some
-                          -- values, such as byte strings.
+                          -- For AMQP channels, test for equality rather than JSON containment, as RabbitMQ does. Also
+                          -- try the header amqp-values, which holds the original form of values such as byte strings.
                           when (select c.amqp is not null from leat.channels c where c.id = h.channel)
                               then (p.value = h.headers -> p.key
                                   or p.value = h.headers -> 'amqp-values' -> p.key and leat_core.stands_for(p.value, h.headers -> p.key)) is true

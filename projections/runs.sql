@@ -2,8 +2,8 @@
 -- runs, split the runs so that they have no other messages, and move the runs by an event.
 
 -- Splits locked runs (message batches) so that the wanted messages have runs of their own, and returns these runs. If
--- wanted is null, all messages are wanted. The parts of a run never overlap, so that a message that comes back is at
--- its old place. Only dead letters of a standard queue have no order.
+-- wanted is null, all messages are wanted. The id ranges of the parts do not overlap, so a requeued message keeps its
+-- place in the order. Dead letters of a standard queue are exempt, because they are unordered.
 create function leat_core.split_runs(runs tid[], wanted int8multirange) returns tid[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -76,13 +76,13 @@ begin
 end
 $$;
 
--- Appends events of one kind about all messages of locked runs (message batches), and changes the runs as leat.effects
--- says. Returns where the runs are now, and which messages they had. The caller holds the lanes (state rows) of FIFO
--- keys, and this function updates the lanes. With stay, the runs do not change yet, because another event about them
--- follows at once.
+-- Appends events of one kind for all messages of locked runs (message batches), and applies the state change that
+-- leat.effects defines for that kind. Returns the new ctids of the runs, and their message ids. It also updates the
+-- FIFO keys in leat.lanes, which the caller has locked. If stay is true, the runs are left unchanged, because another
+-- event about them follows at once.
 --
--- The cost depends on the number of runs, not of messages. Where ranges of ids are much fewer than ids, the event has
--- ranges. Messages in flight always have their ids there, because histories and statistics find these faster.
+-- The cost depends on the number of runs, not of messages: an event stores id ranges if that is much shorter than a
+-- list. In-flight messages are always listed by id, which is faster for histories and statistics to search.
 create function leat_core.move_runs(
     now_    timestamptz,
     kind    leat.event_kind,

@@ -71,12 +71,12 @@ language sql stable as $$
     with candidates as materialized (
         select e.position, low <= any (e.message_ids) and high > any (e.message_ids) or e.message_ranges && int8range(low, high) as names
         from (
-            select e.position, e.message_ids, e.message_ranges -- events close to their messages, using the index events_batches
+            select e.position, e.message_ids, e.message_ranges -- events logged soon after their messages arrived (index events_batches)
             from leat_core.active_events() e
             where (e.channel_id, e.position) > (queue, low) and (e.channel_id, e.position) <= (queue, high + 16384)
               and e.message_ids is not null
             union all
-            select e.* -- all other events, using the index events_late
+            select e.* -- events logged long after their messages arrived (index events_late)
             from (values (0), (4096), (1048576)) w (spread)
             cross join lateral (
                 select e.position, e.message_ids, e.message_ranges
@@ -130,13 +130,12 @@ language sql stable as $$
     select null, null, null, null, null, null, null where (select count(*) from candidates) = 30000
 $$;
 
--- Compares the messages of a queue with ids from low to before high: their states, priorities, routing keys, attempts,
--- deliveries and deadlines, and whether their FIFO keys have rows in leat.lanes. picked is a run (message batch) that
--- counts even if the log does not lead to it.
+-- Compares a queue's messages with ids in [low, high) against the log: their states, priorities, routing keys,
+-- attempts, deliveries and deadlines, and whether their FIFO keys have rows in leat.lanes. The argument picked is a
+-- sampled run (message batch) to include even if the search would not find it.
 --
--- No index finds a run by any but its first id. So this searches the runs that begin in the window or shortly before
--- it. Runs can overlap, so a message that is not among those may still be in an earlier one. Only then does it read all
--- runs.
+-- Runs are indexed only by their first id, so this searches those that begin in the id range or shortly before it. Runs
+-- can overlap, so a missing message may still be in an earlier one. Only then does it scan all runs.
 create function leat_core.compare_window(queue integer, is_fifo boolean, low bigint, high bigint, picked leat.queue_runs)
 returns table (message_id bigint, agrees boolean)
 language plpgsql stable as $$ -- runs under its callers' settings

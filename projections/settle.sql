@@ -1,4 +1,5 @@
--- Returns the groups of leat_core.ack_many, each with its slice of message_ids. The planner inlines this function.
+-- Unpacks the array arguments of leat_core.ack_many into one row per group: the message ids that one caller acks from
+-- one delivery. The planner inlines this function.
 create function leat_core.ack_groups(channels integer[], deliveries bigint[], starts integer[], message_ids bigint[])
 returns table (channel integer, delivery bigint, start integer, upto integer, ids bigint[])
 language sql immutable as $$
@@ -9,15 +10,14 @@ language sql immutable as $$
     offset 0
 $$;
 
--- Acks messages for many callers and queues. A group has the messages of one delivery that one
--- caller acks. Its ids are in message_ids from its start to the start of the next group, in
--- ascending order. Groups with the same channel and actor are neighbours. fifo says that some of
--- the channels may be FIFO queues.
+-- Acks messages for many callers and queues. The input is in groups, each with the messages of one delivery that one
+-- caller acks. The ids of group i are in message_ids, in ascending order, from starts[i] to the start of the next
+-- group. Groups with the same channel and actor must be adjacent. Set fifo if any channel may be a FIFO queue. If wait
+-- is false, each lock wait is limited to 100 ms.
 --
--- statuses is null if all messages are settled. Otherwise it has a status for each message:
--- 0 settled, 1 not in flight under this receipt. leat_core.receipt_outcome tells what became of
--- such a message. freed says that other messages of a FIFO key may be ready now. Without wait, the
--- function waits at most 100 ms for each lock.
+-- The statuses result is null if all messages were settled. Otherwise it has a status per message: 0 settled, 1 not in
+-- flight under this receipt (leat_core.receipt_outcome tells why). The freed result is true if further messages of a
+-- FIFO key may now be ready.
 create function leat_core.ack_many(
     channels    integer[],
     actors      text[],
@@ -58,9 +58,9 @@ begin
         end if;
     end if;
     if fifo then
-        -- need_views comes first for two reasons. It locks leat.views_alive before the other views, as
-        -- leat_core.lose_views does: another order could end in a deadlock. And if the views come back only after
-        -- lock_lanes, messages would be settled without the locks of their FIFO keys.
+        -- Check that the queue views are available before locking the FIFO keys, for two reasons. The check locks
+        -- leat.views_alive first, as leat_core.lose_views does, which avoids a deadlock. And if a rebuild finished just
+        -- after lock_lanes had found nothing to lock, messages would be settled without the locks of their FIFO keys.
         perform leat_core.need_views();
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
@@ -143,10 +143,10 @@ begin
 end
 $$;
 
--- The slow path of leat_core.ack_many, for messages that are only part of a run (message batch) or not in flight.
--- Removes the messages from their runs, and appends the events for all settled messages, including those of the fast
--- path, whose indexes in message_ids are in settled. Returns the statuses, the ids of all settled messages, and the
--- FIFO keys of those that it removed itself.
+-- The slow path of leat_core.ack_many, for acks that cover only part of a run (message batch), or whose messages are
+-- not in flight. The "settled" argument has the indexes into message_ids that the fast path has handled. Removes the
+-- other messages from their runs, and appends the ack events for both paths. Returns the statuses, the ids of all acked
+-- messages, and the FIFO keys of those that it removed itself.
 create function leat_core.ack_rest(
     channels    integer[],
     actors      text[],
@@ -224,8 +224,8 @@ begin
 end
 $$;
 
--- Locks the runs (message batches) that have messages in flight under these receipts. Later statements see these runs
--- as the last holders of the locks left them, and no other transaction changes the runs.
+-- Locks the runs (message batches) that have messages in flight under these receipts, so that later statements see
+-- their latest committed state and no other transaction can change them.
 create function leat_core.lock_receipts(channels integer[], deliveries bigint[], message_ids bigint[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

@@ -18,8 +18,9 @@ const recountEvery = 24 * time.Hour
 type sizeChecks struct {
 	mu  sync.Mutex
 	all time.Time // when all queues were last recounted
-	// Channel changes up to position done need no further recount. done advances to seen after a recount that started
-	// after all transactions writing positions up to drawn had ended.
+	// Log positions that track the recounts. Channel changes up to "done" need no further recount. "seen" is its next
+	// value, which takes effect after a recount that started once all transactions writing positions up to "drawn" had
+	// ended.
 	done, seen, drawn eventstore.Position
 }
 
@@ -38,7 +39,8 @@ from (
     union
     select e.channel_id from limited l, leat_core.rare_events('{channel.altered}', l.ids, $1) e where $1 is not null and l.ids <> '{}'
 ) q`
-	// holdSizesSQL takes the locks of publishers, so the next statement sees all rows.
+	// holdSizesSQL tries to take the append lock of each queue with several rows in leat.queue_sizes, and returns the
+	// queues that it locked. This keeps publishers out, so the next statement sees all rows to merge.
 	holdSizesSQL = `-- projections.holdSizes
 select s.channel_id
 from (select s.channel_id from leat.queue_sizes s group by 1 having count(*) > 1 offset 0) s
@@ -48,8 +50,8 @@ select leat_core.merge_size(q.id)
 from unnest($1::integer[]) q (id)`
 )
 
-// MendSizes corrects the sizes of queues with a limit. It also merges their rows, as a publish would. The first
-// call recounts all such queues, and later ones those whose policy has changed lately.
+// MendSizes corrects the recorded sizes of queues with a limit, and merges each queue's delta rows in leat.queue_sizes,
+// as a publish would. The first call recounts all such queues, and later calls those whose policy has changed recently.
 func (v *Views) MendSizes(ctx context.Context) error {
 	c := &v.sizes
 	c.mu.Lock()

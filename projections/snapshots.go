@@ -72,8 +72,8 @@ func (v *Views) verifySnapshots(ctx context.Context, limit int) (differences []D
 	return differences, nil
 }
 
-// holdLog runs statements that compare snapshots with the log. A statement's own snapshot would not keep retention from
-// replacing partitions.
+// holdLog calls run in a transaction that locks the log, so that retention cannot replace partitions while view
+// snapshots are compared with it. An MVCC snapshot alone would not prevent that.
 func (v *Views) holdLog(ctx context.Context, run func(pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "lock table only leat.events in access share mode"); err != nil {

@@ -1,9 +1,9 @@
--- View snapshots bound the part of the log that a query about the past has to replay. They cut the log into spans of
--- a fixed weight, and record what the queues held at the end of each span. doc.go has the design.
+-- View snapshots limit how much of the log a query about the past has to replay. The log is cut into spans of a fixed
+-- replay cost (weight), and a snapshot records what the queues held at the end of each span. doc.go has the design.
 --
--- A snapshot is computed from the previous one and its span, never from the live views. So the same code serves a new
--- log and an old one, and it stores only what has changed. This file writes snapshots, snapshots_replay.sql and
--- snapshots_read.sql read them, and snapshots_verify.sql checks them.
+-- A snapshot is computed from the previous one and the events since, never from the live views. So the same code can
+-- follow new events or backfill an existing log, and it stores only what has changed. This file writes snapshots,
+-- snapshots_replay.sql and snapshots_read.sql read them, and snapshots_verify.sql checks them.
 
 -- Takes the next snapshot and returns its position, or null if none is due. One is due after a stretch of the log whose
 -- replay cost reaches weight, at the end of each partition, and at upto, which is also the last position that the
@@ -53,7 +53,8 @@ declare
     first   bigint;
 begin
     select min(p.low) as low, min(p.high) as high into open from leat_core.open_partitions() p where p.high > after + 1;
-    -- Retention drops whole partitions, so the log always begins just after a snapshot.
+    -- Stop at the end of the partition at the latest. Retention drops whole partitions, so this ensures that the
+    -- retained log always starts just after a snapshot.
     last := least(upto, open.high - 1, (select min(c.high) - 1 from leat.closed_partitions c where c.high > after + 1),
         (select b.first_position - 1 from leat.log_begin b where b.first_position > after + 1));
     if (least(last, settled) > after) is not true then
@@ -168,8 +169,9 @@ begin
         returning ctid as tid
     )
     select array(table ended union all table begun), min(s.earliest), sum(s.bytes) into written, earliest, bytes from span s;
-    -- The compressed size is known only once the rows are stored. Chunks that merely ended do not count, nor do the
-    -- first few kilobytes: a purge takes few bytes in the log, and must not delay the next snapshot.
+    -- Compute the size of the snapshot relative to the log range that it covers, reading the rows back for their
+    -- compressed size. Rows that were only marked as ended do not count, and the range counts as at least 200 kB.
+    -- Otherwise a purge, which takes few bytes in the log, would inflate the ratio and delay the next snapshot.
     share := (
         select sum(200 + (select sum(s) from unnest(array[pg_column_size(c.skips), pg_column_size(c.untils), pg_column_size(c.origins),
             pg_column_size(c.copied), pg_column_size(c.changed), pg_column_size(c.delivered), pg_column_size(c.attempts), pg_column_size(c.due_ats)]) s))
@@ -202,7 +204,7 @@ begin
 end
 $$;
 
--- Reports whether circuits may have changed between the lists of a snapshot and a position.
+-- Reports whether any circuit may have changed state between the given snapshot and a log position.
 create function leat_core.circuits_changed(upto bigint, since leat.snapshots) returns boolean
 language sql stable set search_path = '' as $$
     select since.position is null or exists (select from leat_core.rare_log('{circuit.opened,circuit.half_opened,circuit.closed}', since.position, upto))

@@ -1,6 +1,6 @@
--- Returns the snapshot from which leat_core.replay should compute the given queues at a position, or 0 to start from
--- scratch. Returns null if leat_core.fold has to be used instead, or is much faster because the snapshots are still
--- being backfilled.
+-- Returns the position of the snapshot from which to replay the given queues up to a position, or 0 to start from
+-- scratch. Returns null if the caller should compute them without snapshots (leat_core.fold): either events are
+-- missing, or a checkpoint is much closer because the snapshots are still being backfilled.
 create function leat_core.replay_base(upto bigint, queues integer[]) returns bigint
 language plpgsql stable set search_path = '' as $$
 declare
@@ -90,11 +90,12 @@ begin
 end
 $$;
 
--- Returns the messages that the given queues held at a position, with the columns of leat_core.fold. A delayed message
--- that was due at the moment is shown as ready. If most is given, the result may be cut after that many messages. base
--- overrides leat_core.replay_base.
+-- Returns the messages that the given queues held at a log position, with the same columns as leat_core.fold. A delayed
+-- message that was due by the given moment is shown as ready. If the argument "most" is set, the result may be
+-- truncated to that many messages. "base" names the snapshot to replay from; by default leat_core.replay_base chooses
+-- it.
 --
--- gone means that retention has since dropped events of the message, so its other columns are incomplete.
+-- The column "gone" means that retention has since dropped events of the message, so its other columns are incomplete.
 create function leat_core.messages_at(
     upto bigint, moment timestamptz, queues integer[], ids int8range default '(,)', shown_as smallint default null, most bigint default null,
     base bigint default null
@@ -216,9 +217,9 @@ begin
 end
 $$;
 
--- Returns the position of the last event up to a position that is not later than a time, or null. Times are only
--- roughly in the order of positions, so this searches backwards, but skips the ranges between snapshots that have only
--- later events.
+-- Returns the position of the last event with position <= upto and time <= moment, or null. Event times only roughly
+-- follow position order, so this searches backwards, skipping any range between two snapshots whose events are all too
+-- late.
 create function leat_core.position_until(upto bigint, moment timestamptz) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare

@@ -46,12 +46,13 @@ language sql stable as $$ -- runs under its callers' settings
             message_ids bigint[], message_ranges int8multirange, origin_ids bigint[])
 $$;
 
--- Applies the events up to a position to the snapshot at base, or to nothing if that is 0. It follows leat.effects as
--- leat_core.fold does, but returns the positions of events in place of their content. The result has these messages:
+-- Replays events up to position upto on top of the snapshot at position base (0: start empty). Like leat_core.fold, it
+-- applies the state transitions in leat.effects, but it returns the positions of events instead of their content. The
+-- result has:
 --
---   - those of the snapshot that are in one of the states. This needs channels;
---   - those of the snapshot that the events have changed, also if they have left their queue;
---   - those that came later, and are still there.
+--   - the snapshot's messages whose state is listed in states (requires the channels argument);
+--   - the snapshot's messages that the events changed, even if they have left their queue;
+--   - messages that arrived after the snapshot and are still queued.
 create function leat_core.replay(base bigint, upto bigint, channels integer[] default null, ids int8range default '(,)', states smallint[] default '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}')
 returns setof leat.snapshot_message
 language plpgsql stable set search_path = '' set work_mem = '8MB' set plan_cache_mode = force_custom_plan
@@ -62,7 +63,8 @@ declare
     low       bigint := coalesce(lower(ids), 0); -- comparing numbers is much faster than a range containment test
     high      bigint := coalesce(upper(ids), 9223372036854775807);
     begins    bigint := (select b.first_position from leat.log_begin b);
-    -- No event of a message precedes its id, or the declaration of its channel.
+    -- Where the replay starts. It can skip positions before the lowest wanted message id or the first channel
+    -- declaration, which have no relevant events.
     after     bigint := greatest(base, lower(ids) - 1, (select min(c.epoch) from leat.channels c where c.id = any (channels)));
 begin
     if channels = '{}' or isempty(ids) then
@@ -114,7 +116,8 @@ begin
         where e.id >= low and e.id < high and (coalesce(e.copied, e.id) < begins and forgotten @> e.id) is not true
           and e.channel_id in (select c.id from leat.channels c where c.id = any (array(select distinct x.channel_id from events x)) and c.kind = 'queue')
     ), torn as materialized (
-        -- An expired message becomes a dead letter by a second event. A snapshot between the two lacks the message.
+        -- Expiring and dead-lettering a message are two events. Find the messages that the snapshot lacks because it
+        -- was taken between the two.
         select t.channel_id, t.id from touched t where t.torn and base > 0
     )
     select k.id, k.origin, k.copied, coalesce(t.changed, k.changed),

@@ -102,7 +102,8 @@ func TestSnapshotsAreVerifiedAndRepaired(t *testing.T) {
 	require.Empty(t, texts(t, pool, snapshotErrorsSQL, third))
 }
 
-// Retention leaves the snapshots of the moments that the log still has. They know the messages whose events it has dropped.
+// Retention keeps the snapshots for the retained part of the log. Those snapshots still list messages whose events were
+// dropped.
 func TestSnapshotsFollowRetention(t *testing.T) {
 	t.Parallel()
 	const size = 1024
@@ -144,9 +145,9 @@ func TestSnapshotsFollowRetention(t *testing.T) {
 	require.Equal(t, []string{"open"}, texts(t, pool, `select routing_key from leat_core.fold_circuits($1, null, leat_core.lists_before($1))`, last))
 	require.Empty(t, differences(t, views, false))
 
-	// Forge a snapshot in which a message is still queued although the log has no trace of it. The repair starts again
-	// from the retained events, as for a log from an earlier release, and so knows the queue only from the time when
-	// retention dropped the others.
+	// Forge a snapshot that holds a message unknown to the log. Rebuild recomputes the snapshots from the retained
+	// events, as it does for a log from an earlier release. The queue's past is then known only from the moment at
+	// which retention dropped the older events.
 	exec(t, pool, `insert into leat.snapshot_chunks select 5, 9223372036854775807, 5, 5, id, 0, '{0}' from leat.channels where name = 'q'`)
 	require.Contains(t, string(differences(t, views, false)[0].View), `"snapshot": `+first)
 	_, err = views.Rebuild(ctx, 0)

@@ -72,8 +72,8 @@ language sql stable as $$
         'delivered', m.delivered, 'recovered', m.recovered, 'until', nullif(m.until, 9223372036854775807))) end
 $$;
 
--- Compares the changes in the log between two snapshots with the stored messages whose validity begins or ends at the
--- later one. ended is the number whose validity ends there.
+-- Checks that the message states added or ended by the snapshot at position upto match the events since the previous
+-- snapshot. The "ended" argument is the number of stored message states that are marked as ending at upto.
 create function leat_core.verify_span(after bigint, upto bigint, ended numeric) returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '4MB' as $$
     with changes as materialized (
@@ -103,8 +103,8 @@ language sql stable set search_path = '' set work_mem = '4MB' as $$
       and not exists (select from changes x where x.id = m.id and x.chunk = c.ctid)
 $$;
 
--- Checks the snapshot at which the log begins. The part of the log that it was computed from is gone, but retention has
--- kept all events of some messages. The others must have left their queues since.
+-- Verifies the snapshot at the start of the retained log, most of whose source events are gone. Messages whose events
+-- retention has kept are compared with those events. Any other message in the snapshot must have left its queue since.
 create function leat_core.verify_first_snapshot(first leat.snapshots) returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
     with living as materialized (
@@ -146,7 +146,7 @@ begin
     where l.id is null or s.id is null;
     if leat_core.circuits_changed(stored.position, since) or (stored.circuit_events, stored.circuit_times, stored.circuit_messages)
         is distinct from (since.circuit_events, since.circuit_times, since.circuit_messages)
-    then -- an erasure may have blanked the listed events, so compare the resulting circuits instead
+    then -- compare circuit states, because an erasure may have blanked the circuit events
         return query
         select coalesce(l.message_id, s.message_id, 0), coalesce(l.channel_id, s.channel_id), to_jsonb(l) - 'channel_id', to_jsonb(s) - 'channel_id'
         from leat_core.fold_circuits(stored.position, stored.channels, since) l

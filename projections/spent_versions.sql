@@ -24,7 +24,7 @@ language sql stable as $$
     left join leat_core.key_head(channel, key) h on true
 $$;
 
--- Returns leat.spent_versions as the log has it.
+-- Recomputes from the log the rows that leat.spent_versions should contain.
 create function leat_core.fold_spent() returns setof leat.spent_versions
 language sql stable set search_path = '' as $$
     select s.*

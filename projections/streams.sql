@@ -175,7 +175,7 @@ language sql stable set search_path = '' as $$
             select distinct on (t.id) t.*
             from leat_core.rare_log('{republish.started,republish.resumed,republish.advanced,republish.finished}') e
             cross join lateral jsonb_populate_record(null::leat.republishes, jsonb_build_object('id', e.position) || e.data) t
-            where e.data ? 'target_id' -- events of storage format 1 have a different payload, and the upgrade appends a current one
+            where e.data ? 'target_id' -- skip events of storage format 1: the upgrade appends a replacement in the new format
             order by t.id, e.position desc
         ) r
         where r.id >= coalesce((select b.first_position from leat.log_begin b), 1)

@@ -1,10 +1,9 @@
--- Does the work that depends on time: due messages become ready, leases end, messages expire.
--- Works in pages, in the order of the due times. Skips rows that other transactions hold, so any
--- number of brokers may sweep.
+-- Does the work that depends on time: due messages become ready, leases end, messages expire. Works in pages, in order
+-- of due time. Skips locked rows, so any number of brokers may sweep.
 --
--- since is the lower bound of the scan; null: there is none. While a session holds an old
--- snapshot, the index keeps old entries, and the bound lets the scan skip them.
--- For the same reason, next_due looks only so far ahead; null: without a bound.
+-- Two arguments bound the scans, to skip the dead index entries that pile up while a session holds an old snapshot.
+-- "since" is the earliest due time to scan, and "ahead" limits how far into the future to look for next_due. Null means
+-- no bound.
 create function leat_core.sweep(
     since timestamptz,
     ahead interval,
@@ -69,8 +68,8 @@ language sql security definer set search_path = '' as $$
 $$;
 comment on function leat.sweep is 'Does what is due: delayed messages become ready, leases end, messages expire. Brokers do this all the time.';
 
--- Returns the first time from low to high at which leat_core.sweep_due has work, or null. That is retry_at for
--- work without a time of its own. A sweep skips whatever this function does not report.
+-- Returns the earliest time between low and high at which the sweeper (leat_core.sweep_due) has work, or null. Work
+-- without a due time counts as due at retry_at. Every kind of work must be covered here, or sweeps will skip it.
 create function leat_core.next_due(low timestamptz, high timestamptz, retry_at timestamptz) returns timestamptz
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -81,7 +80,8 @@ begin
         (select r.expires_at from leat.queue_runs r
          where r.expires_at is not null and r.state <= $DELAYED and r.expires_at between low and high order by r.expires_at limit 1),
         (select c.probe_at from leat.circuits c where c.state = 'open' and c.probe_at is not null order by c.probe_at limit 1),
-        -- A circuit has work left, which may have to wait for the row lock or the append lock of its FIFO key.
+        -- Sweep again at retry_at if a circuit has work left, which may be blocked by the row lock or append lock of
+        -- its FIFO key.
         (select retry_at from leat.circuits c where c.state = 'closing' or c.late_arrivals limit 1));
 end
 $$;
@@ -139,7 +139,8 @@ begin
 
     select w.n, w.changed into n, changed from leat_core.sweep_circuits(now_, page) w;
     channels := channels || coalesce(changed, '{}');
-    -- A changed circuit may need another step, and a large one may have ended the page early.
+    -- Sweep again if any circuit was handled: it may need another step, or have had so many messages that other
+    -- circuits were skipped.
     more := more or n > 0;
 end
 $$;
@@ -159,14 +160,15 @@ declare
 begin
     n := 0;
     changed := '{}';
-    -- This function locks runs (message batches) before lanes (FIFO keys), against the usual order. So it only tries to
-    -- get the lanes. Then a transaction that holds a lane does not wait long for its runs.
+    -- This function locks runs (message batches) before lanes (FIFO keys), the reverse of the usual lock order. It
+    -- therefore never waits for a lane, so a transaction that holds one and needs its runs is blocked only briefly.
     with leased as materialized (
         select r.ctid as tid, r.channel_id, r.routing_key
         from leat.queue_runs r
         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= now_
           and r.fifo = sweep_runs.fifo
-          -- The consumer may not have these messages yet, see leat_core.restart_leases.
+          -- Skip leases that ran out after a slow commit began: the consumer may not have the messages yet (see
+          -- leat_core.restart_leases).
           and coalesce(r.due_at < (select min(s.began) from leat.slow_commits s where s.channel_id = r.channel_id and s.until > now_), true)
         order by r.due_at
         limit page
@@ -220,9 +222,9 @@ begin
 end
 $$;
 
--- Returns the queues whose channel for dead letters is about to be deleted. The transaction that deletes the channel
--- may wait for rows of these queues. So no transaction that holds such a row may wait for the deletion. The channels of
--- the other queues stay until the end of the transaction.
+-- Returns those of the given queues whose dead-letter channel is being deleted. It does not wait for the deletion,
+-- which could deadlock on queue rows that the caller has locked. For the other queues, it locks the dead-letter channel
+-- against deletion until the transaction ends.
 create function leat_core.queues_losing_target(queues integer[]) returns integer[]
 language sql volatile as $$ -- runs under its callers' settings
     select coalesce(array_agg(c.id), '{}')

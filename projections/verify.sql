@@ -16,8 +16,8 @@ language sql stable set search_path = '' as $$
     where l.in_flight is distinct from coalesce(r.in_flight, 0) or (l.state = $LANE_IN_FLIGHT and l.in_flight = 0)
 $$;
 
--- A checkpoint copies the views with their faults, which a rebuild would then bring back. This drops a
--- checkpoint that differs from the log, unless the log has gaps: then only the checkpoint has some messages.
+-- Drops the checkpoint if it differs from the log. A checkpoint is a copy of the views, so a rebuild would restore any
+-- corruption in it. It is kept if the log has gaps, because it may then be the only record of some messages.
 create function leat_core.drop_wrong_checkpoint() returns void
 language plpgsql set search_path = '' set work_mem = '4MB' as $$
 begin

@@ -1,6 +1,6 @@
--- Versioned streams. The version of a message is in its event (keyVersion, or keyVersions of copies), or in
--- a stream.indexed event if the message is older than the policy. leat.stream_keys indexes them.
--- Writers hold the append lock of the stream.
+-- Versioned streams, which number the messages of each routing key. A message's version is in its event (keyVersion, or
+-- keyVersions for copies), or in a stream.indexed event if it was published before versioning was enabled.
+-- leat.stream_keys indexes the versions. Writers hold the stream's append lock.
 
 -- Returns a key's row with its current version, if it has one. The planner inlines this.
 create function leat_core.key_head(channel integer, key text) returns setof leat.stream_keys
@@ -8,11 +8,12 @@ language sql stable as $$
     select k.* from leat.stream_keys k where k.channel_id = channel and k.routing_key = key order by k.version desc limit 1
 $$;
 
--- Assigns versions to new messages, request by request. A request whose expected version is wrong gets none. One of its
--- messages then has the status version_conflict, with the key in notes and the key's prior version in versions.
+-- Assigns key versions to new messages, request by request. A request with a wrong expected version gets none. One of
+-- its messages then gets the status version_conflict, and its elements of the notes and versions arrays hold the
+-- conflicting key and that key's prior version.
 --
--- A key skips its spent versions (spent_versions.sql). A client cannot know that, so within a request it may expect
--- consecutive versions.
+-- Versions that an erasure or restore removed are skipped (spent_versions.sql). A client cannot know about such gaps,
+-- so within one request it may give consecutive expected versions anyway.
 create function leat_core.take_versions(
     entry leat.channels, keys text[], ids bigint[], requests integer[], expected bigint[], unchanged jsonb[],
     inout statuses leat.write_status[], inout notes text[], out versions bigint[]
@@ -112,7 +113,8 @@ begin
 end
 $$;
 
--- Indexes the new messages that have an offset, and returns the data of their events.
+-- Adds the new messages that have a stream offset to the key version index (leat.stream_keys). Returns the event data
+-- (keyVersion and dedupId) for each message.
 create function leat_core.index_messages(channel integer, keys text[], versions bigint[], offsets bigint[], ids bigint[], dedup_ids text[], out data jsonb[])
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -141,7 +143,8 @@ begin
 end
 $$;
 
--- Returns the messages of a stream that are in the log, with the versions that their own events have.
+-- Computes a stream's leat.stream_keys rows from the log, for offsets less than the argument below. Each message gets
+-- the key version recorded in its publish or copy event.
 create function leat_core.logged_keys(channel integer, below bigint) returns setof leat.stream_keys
 language sql stable set enable_seqscan = off set enable_bitmapscan = off as $$
     select k.version, k.place, k.id, k.origin, k.copied, channel, k.key collate "C"
@@ -195,14 +198,15 @@ begin
         delete from leat.stream_keys k where k.channel_id = channel and k.routing_key = one.routing_key and k.version <= one.version;
         insert into leat.stream_keys (channel_id, routing_key, version)
         select channel, one.routing_key, one.version
-        where not exists ( -- an erased message may have left a later tombstone
+        where not exists ( -- skip if an erasure already left a tombstone with a later version
             select from leat.stream_keys k where k.channel_id = channel and k.routing_key = one.routing_key and k.stream_offset is null);
     end loop;
 end
 $$;
 
--- Computes leat.stream_keys from the log, or only its tombstones, which log.dropped events preserve. In that case,
--- tombstones of messages after upto may be missing.
+-- Computes leat.stream_keys from the log. If only_tombstones is true, it returns just the rows that keep the versions
+-- of removed messages, for storing in a log.dropped event. Tombstones of messages after position upto may then be
+-- missing.
 create function leat_core.fold_keys(only_tombstones boolean default false, upto bigint default null) returns setof leat.stream_keys
 language plpgsql stable set search_path = '' set work_mem = '8MB' set jit = off as $$
 declare
@@ -245,14 +249,16 @@ begin
 end
 $$;
 
--- Returns the tombstones for a log.dropped event: versions by channel id and key.
+-- Returns the last removed version of each stream key, by channel id and key. A log.dropped event stores these, so that
+-- they outlive the dropped events.
 create function leat_core.trimmed_versions(upto bigint) returns jsonb
 language sql stable set search_path = '' as $$
     select coalesce(jsonb_object_agg(s.channel_id, s.keys), '{}')
     from (select k.channel_id, jsonb_object_agg(k.routing_key, k.version) as keys from leat_core.fold_keys(true, upto) k group by 1) s
 $$;
 
--- Compares leat.stream_keys and leat.spent_versions with the log. If the log has gaps, only the tables may know a version.
+-- Compares leat.stream_keys and leat.spent_versions with the log. If the log has gaps, rows found only in the tables
+-- are not reported, because their events may have been lost.
 create function leat_core.verify_keys() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '8MB' as $$
     select coalesce(f.message_id, k.message_id, 0), coalesce(f.channel_id, k.channel_id),
@@ -267,7 +273,8 @@ language sql stable set search_path = '' set work_mem = '8MB' as $$
     where s.version is null or (f.version is null and not exists (select from leat.log_gaps))
 $$;
 
--- Corrects the rows that differ from the log. The caller has locked the table.
+-- Repairs the key version rows in leat.stream_keys and leat.spent_versions that differ from the log. The caller holds
+-- the table lock.
 create function leat_core.rebuild_keys() returns void
 language sql set search_path = '' as $$
     with differences as materialized (

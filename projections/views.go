@@ -19,7 +19,7 @@ import (
 // defaultWait is how long a rebuild waits for open transactions that use the views.
 const defaultWait = 5 * time.Second
 
-// Views keeps the queue views of one database complete.
+// Views maintains the queue views of one database, and rebuilds them from the log if they are lost.
 type Views struct {
 	pool   *pgxpool.Pool
 	logger *slog.Logger
@@ -32,9 +32,9 @@ func New(pool *pgxpool.Pool, logger *slog.Logger) *Views {
 	return &Views{pool: pool, logger: logger}
 }
 
-// Difference is a message or a circuit whose view differs from the log. With MessageID 0 it
-// is a stream, a replication point or a row of the catalog. A side is nil if it does not have the object at all.
-// For a view snapshot, the member snapshot of each side has its position.
+// Difference is a message or circuit whose view differs from the log. If MessageID is 0, it is a stream, a replication
+// point or a catalog row instead. Log or View is nil if that side lacks the object. For a difference in a view
+// snapshot, their JSON field "snapshot" has the snapshot's position.
 type Difference struct {
 	MessageID eventstore.MessageID
 	ChannelID eventstore.ChannelID
@@ -206,7 +206,8 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 // streamTables are the tables that restoreStreams writes.
 var streamTables = []string{"leat.points", "leat.point_cursors", "leat.streams", "leat.stream_heads", "leat.stream_keys", "leat.epochs", "leat.republishes"}
 
-// restoreStreams waits for open transactions only if there is something to restore.
+// restoreStreams repairs the stream tables where they differ from the log. It checks first, so that it waits for open
+// transactions only if a repair is needed.
 func (v *Views) restoreStreams(ctx context.Context, wait time.Duration) error {
 	var wrong int64
 	if err := v.pool.QueryRow(ctx, wrongStreamsSQL).Scan(&wrong); err != nil || wrong == 0 {

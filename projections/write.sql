@@ -41,7 +41,7 @@ create function leat_core.write_messages(
     parents       bigint[] default null,  -- for copies: their ids in the source channel
     origins       bigint[] default null,  -- for copies: the messages that hold the payloads
     expected      bigint[] default null,  -- the version that the message's key must have
-    unchanged     jsonb[] default null,   -- on a request's first message: expected versions by key
+    unchanged     jsonb[] default null,   -- versions that keys must still have; set on the first message of a request
     oversized     boolean default false,  -- a request may be larger than a queue's limit
     separately    boolean default false,  -- a full queue rejects only its own copy of a message; the result's notes field names that queue
     sole          integer default null,   -- the target of all messages, in place of the route arrays
@@ -160,7 +160,7 @@ begin
             statuses := step.statuses;
         end if;
         if r.limited is not null then
-            if wait and views_lost then -- a caller that waits for locks has no way to retry a busy message
+            if wait and views_lost then -- raise an error, because a caller that waits for locks cannot retry a busy status
                 perform leat_core.need_views();
                 views_lost := false;
             end if;
@@ -188,7 +188,7 @@ begin
     -- their attributes and go to one queue already form a single parcel.
     one_parcel := cause is null and statuses is null and size <= 1000 and case
         when single_target is null then r.names is null and entry.kind = 'queue'
-        else actors is null or (actors[1] = all (actors)) is true end; -- a message.copied event has a single actor
+        else actors is null or (actors[1] = all (actors)) is true end; -- one message.copied event can cover the batch only if all actors are the same
     if one_parcel and single_target is null then
         parcels := array[leat_core.parcel(channel, target.mode, target.key_concurrency, routing_keys, ids)];
     elsif one_parcel then

@@ -1,7 +1,7 @@
--- The routing, locking and validation steps of leat_core.write_messages. These functions run under its settings. Their
--- statuses stay null as long as every message can be stored.
+-- The routing, locking and validation steps of leat_core.write_messages. They inherit its search path and planner
+-- settings. The array of per-message statuses stays null as long as every message can be stored.
 
--- Returns the same status for each of size messages.
+-- Returns an array of the given size, filled with one status.
 create function leat_core.statuses(size integer, status leat.write_status default 'stored') returns leat.write_status[]
 language sql immutable as $$
     select array_fill(status, array[size])
@@ -19,9 +19,9 @@ begin
 end
 $$;
 
--- Lists the destinations of messages and their copies, and groups those channels by the handling that they need. The
--- parameters are those of leat_core.write_messages. target is the row of single_target, if the caller found the routes
--- to be current.
+-- Lists the destinations of messages and their copies, and groups those channels by the handling that they need, such
+-- as FIFO queues and streams. Most parameters are passed through from leat_core.write_messages. If all messages go to
+-- one channel (single_target) and the caller has found the routes to be current, target is that channel's row.
 create function leat_core.find_arrivals(
     entry leat.channels, routing_keys text[], headers jsonb[], origins bigint[], version bigint, single_target integer, target leat.channels,
     msg_indexes integer[], channels integer[], keys text[]
@@ -157,8 +157,8 @@ begin
 end
 $$;
 
--- Rejects messages whose highest cause id is not below the new ids. Looking up each cause would cost more than writing
--- the message.
+-- Rejects messages with a causedBy id that is not lower than all ids of this batch, and so cannot be an earlier
+-- message. It does not check that each cause exists, which would cost more than writing the message.
 create function leat_core.check_causes(extras jsonb[], ids bigint[], inout statuses leat.write_status[])
 language plpgsql as $$
 begin

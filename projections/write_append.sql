@@ -25,7 +25,7 @@ language sql stable as $$
 $$;
 
 -- Sets the due time, expiry and priority of a parcel (batch of new messages) for a queue. Returns null if its messages
--- differ in these, or need leat_core.hand_over.
+-- differ in these, or expire so soon that they need extra time to reach a consumer (leat_core.hand_over).
 create function leat_core.time_parcel(
     now_ timestamptz, queue leat.channels, p leat.parcel, priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[]
 ) returns leat.parcel[]
@@ -74,7 +74,7 @@ declare
     head        bigint;       -- the stream offset of the next batch of messages
     i           integer;
     n           integer;
-    m           integer;      -- index of the message that follows the current one, n
+    m           integer;      -- index of the next message; n is the index of the current one
     p_ids       bigint[];     -- ids of the batch being built; a local array grows in place, unlike a record field
     p_keys      text[];
     p_origins   bigint[];

@@ -9,10 +9,9 @@ import (
 	"leat/eventstore"
 )
 
-// A transaction first draws the ids of all its copies, and then the positions of the events
-// that list them. Other transactions draw positions in between. So the event of a copy
-// comes after its id. The search looks at this many events of copies, and positions, after
-// the id.
+// Limits on how far past a copy's ID to search for its message.copied event, in copy events and in log positions. IDs
+// and positions share one sequence. A transaction allocates the IDs of all its copies before the positions of their
+// events, and other transactions may allocate in between, so the event can come well after the ID.
 const (
 	copyEvents    = 100_000
 	copyPositions = 10_000_000
@@ -123,7 +122,7 @@ func (l liveLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]
 	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, int64s(ids), 0, copyPositions, copyEvents)
 }
 
-// ancestry returns a message and its ancestors; see source.ancestry.
+// ancestry returns a message, the message it was copied from, and so on, up to the origin or the given number of steps.
 func (q *Queries) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error) {
 	return q.source.ancestry(ctx, id, steps)
 }

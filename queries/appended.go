@@ -18,7 +18,8 @@ type Appended struct {
 	DeadLetteredIn []string
 }
 
-// An erased message has lost its key, and its dedup ID has become a pseudonym.
+// appendedSQL looks up the messages of an earlier append by their dedup IDs. To find erased messages too, it also tries
+// the pseudonym of each ID, and skips the routing key check for them.
 const appendedSQL = `-- queries.Appended
 with recursive stored (channel, erased, n, id, answer) as (
     select s.id, s.erased_until > clock_timestamp(), 0, null::bigint, null::jsonb from leat_core.versioned_stream($1) s
@@ -39,8 +40,8 @@ cross join lateral (select * from leat_core.event(s.id) limit 1) e
 where s.n > 0 and (e.routing_key = $2 or e.payload is null)
 order by s.n`
 
-// Appended returns the messages of a key that have the dedup IDs id/0, id/1 and so on, as the clients number those of one
-// append. It finds them during the dedup window of the stream.
+// Appended returns the messages that an earlier append stored under a key. It looks them up by the dedup IDs that
+// clients assign ("<id>/0", "<id>/1" and so on), so it works only within the stream's dedup window.
 func (q *Queries) Appended(ctx context.Context, stream, key, id string) ([]Appended, error) {
 	if checkText("stream", stream) != nil {
 		return nil, channelNotFound(stream)

@@ -17,7 +17,7 @@ type Archive struct {
 	Files    int
 	Lag      time.Duration // age of the oldest unarchived event, ignoring log.sealed and log.archived
 	Erasures int           // erasures not yet applied to the archive
-	// The greatest Erasure.End of the pending erasures.
+	// LastErasureEnd is the highest log position covered by any erasure not yet applied to the archive.
 	LastErasureEnd eventstore.Position
 	Failure        string // error of the archiver's last run
 	Due            bool   // an archiver run is due
@@ -28,10 +28,10 @@ type Archive struct {
 }
 
 // archiveSQL reads the state of archiving. An archiver run is due
-//   - when an event has waited for the interval. A young archive waits a second for each of its files, so that it shows
-//     at once whether it works;
-//   - when a million positions have gathered, or a partition has ended, for which retention may wait;
-//   - after an erasure, and after a run that has not finished.
+//   - when an event has waited for the archive interval. For a new archive, the interval is shortened to one second
+//     per file written so far, so that problems show up at once;
+//   - when a million positions are unarchived, or a log partition has ended, which retention may be waiting to drop;
+//   - after an erasure, and after a run that did not finish.
 const archiveSQL = `-- queries.Archive
 with lagging as materialized (
     select a.*, s.settled, clock_timestamp() - leat_core.first_to_seal(a.archived_to + 1, s.settled) as lag

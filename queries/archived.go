@@ -79,7 +79,8 @@ func (a *archivedLog) event(ctx context.Context, p eventstore.Position) (*Event,
 	return a.rest.event(ctx, p)
 }
 
-// arrivalData is what the data of message.published, message.copied and message.routed say about the place of a message.
+// arrivalData holds the routing and lineage fields in the data of message.published, message.copied and message.routed
+// events.
 type arrivalData struct {
 	Keys     []string               `json:"keys"`
 	Parents  []eventstore.MessageID `json:"parents"`
@@ -98,7 +99,8 @@ func arrivalDataOf(e *Event) (d arrivalData) {
 	return d
 }
 
-// arrivalsOf returns the messages that an event brings into its channel, without the state of the channel and the cause of a copy.
+// arrivalsOf returns the messages that a publish or copy event adds to its channel. It leaves unset the fields that
+// describe the channel's state and why a copy was made.
 func arrivalsOf(e *Event, d *arrivalData) (list []beginning) {
 	b := beginning{Position: e.Position, Channel: e.Channel, At: e.At, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Offset: e.Offset}
 	b.Priority, b.RoutingKey = int(*cmp.Or(e.Priority, new(int16))), *cmp.Or(e.RoutingKey, new(""))
@@ -211,8 +213,8 @@ func (a *archivedLog) checkRetained(_ context.Context, p eventstore.Position) er
 	return e
 }
 
-// histories returns the events of some messages after a position. Of each message, it reads at most limit events that have
-// republished it, and as many others.
+// histories returns the events of the listed messages after a position. Per message, the limit applies separately to
+// republish events and to all other events.
 func (a *archivedLog) histories(ctx context.Context, list []beginning, after eventstore.Position, limit int) ([][]Event, error) {
 	type tally struct{ n, republished, others int }
 	all, tallies, ids := make([][]Event, len(list)), map[eventstore.MessageID]*tally{}, make([]eventstore.MessageID, len(list))
@@ -242,7 +244,7 @@ func (a *archivedLog) histories(ctx context.Context, list []beginning, after eve
 	return all, err
 }
 
-// completeHistory adds the erasure of a message, and its events after the archive.
+// completeHistory extends a message's archived history with its erasure event and any newer events from the live log.
 func (a *archivedLog) completeHistory(
 	ctx context.Context, b *beginning, events []Event, erasure, after eventstore.Position, limit int,
 ) ([]Event, error) {

@@ -23,7 +23,8 @@ func (a *archivedLog) familyEvents(ctx context.Context, list []beginning, limit 
 	return rows, err
 }
 
-// brief returns a copy of an event with only the fields that familyEventsSQL selects.
+// brief returns a copy of an archived event with only the fields that a lineage needs, as familyEventsSQL does for the
+// live log.
 func brief(e *Event) Event {
 	b := eventstore.Event{
 		Position: e.Position, At: e.At, Kind: e.Kind, Delivery: e.Delivery, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Priority: e.Priority, Actor: e.Actor,
@@ -115,7 +116,7 @@ func (a *archivedLog) pauses(_ context.Context, list []beginning) ([][]pause, er
 }
 
 func (a *archivedLog) beginnings(ctx context.Context, ids []eventstore.MessageID) (list []beginning, err error) {
-	for _, id := range slices.Sorted(slices.Values(ids)) { // sorted, so that neighboring IDs reuse the same blocks
+	for _, id := range slices.Sorted(slices.Values(ids)) { // sorted, so that neighboring IDs are read from the same archive file blocks
 		b, err := a.beginning(ctx, id)
 		if err != nil {
 			return nil, err

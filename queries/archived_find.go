@@ -59,7 +59,7 @@ func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all reach, li
 	return hits, low, err
 }
 
-// matcher applies the conditions of findSQL to events.
+// matcher evaluates a search filter on archived events, with the same conditions that findSQL applies to the live log.
 type matcher struct {
 	*FindFilter
 	log      *archivedLog
@@ -83,7 +83,7 @@ func (a *archivedLog) matcher(ctx context.Context, f *FindFilter) (*matcher, err
 	return m, err
 }
 
-// hits returns the matching messages of an event of a wanted channel, by id.
+// hits returns the messages in an event that match the search, in ID order. The caller has already filtered by channel.
 func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 	if !m.Since.IsZero() && e.At.Before(m.Since) || !m.Until.IsZero() && !e.At.Before(m.Until) {
 		return nil, nil

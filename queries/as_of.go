@@ -28,7 +28,8 @@ select leat_core.settled_position(),
        clock_timestamp()
 from leat.position_seq s`
 
-// Takes the latest time of several neighbouring events, because one that waited for a lock has too early a timestamp.
+// timeOfSQL returns the time of a log position. It takes the latest timestamp of the last 20 events up to there,
+// because an event that waited for a lock is stamped too early.
 const timeOfSQL = `-- queries.timeOf
 select coalesce(max(e.at), 'epoch')
 from leat_core.events_before($1, 20) e`
@@ -53,7 +54,8 @@ func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment
 	return m, wrap(err, "find position %d", p)
 }
 
-// The result is 0 if the time is before the first event.
+// lastUntilSQL finds the position of the last event at or before time $2, up to position $1. It returns 0 if there is
+// none.
 const lastUntilSQL = `-- queries.lastUntil
 select coalesce(leat_core.position_until($1, $2), 0)`
 
@@ -95,8 +97,8 @@ func (q *Queries) now(ctx context.Context) (settled, drawn eventstore.Position, 
 // livingSQL is true if channel c is $2 or, if $2 is null, if c existed at position $1.
 const livingSQL = `c.id = any ((select leat_core.channels_at($1, $2))::integer[])`
 
-// reachesSQL reports whether the content of queues can be computed. Snapshots may know it. Otherwise the log must have all
-// events since the queues were declared, or a checkpoint must replace the part that the log has lost.
+// reachesSQL reports whether the content of queues at position $1 can be reconstructed. That needs a usable snapshot,
+// or all events since the queues were declared, or a checkpoint that replaces the missing events.
 const reachesSQL = `-- queries.reaches
 with queues as materialized (
     select c.id, c.epoch
@@ -126,8 +128,8 @@ func (q *Queries) reaches(ctx context.Context, m Moment, channel *eventstore.Cha
 		all   bool
 		first eventstore.Position
 	)
-	// Retention may have dropped this part of the log since the moment was resolved. Then not even the channels of that
-	// moment are known.
+	// Fail if retention has dropped this position since m was looked up, because then it is not even known which
+	// channels existed.
 	if err := q.begun(ctx, m.Position); err != nil {
 		return err
 	}
@@ -163,8 +165,8 @@ from (
     group by e.channel_id
 ) x`
 
-// hasSettings refuses a moment at which a channel had settings that have left the log, and
-// that were changed since. With a channel it checks only that channel.
+// hasSettings returns events_gone if some channel's settings at moment m are unknown, because retention dropped their
+// events and they have changed since. If channel is not nil, only that channel is checked.
 func (q *Queries) hasSettings(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
 	var first eventstore.Position
 	if err := q.pool.QueryRow(ctx, settingsSQL, m.Position, channel).Scan(&first); err != nil || first == 0 {
@@ -332,7 +334,8 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark
 		after.number, after.text, limit+1)
 }
 
-// The lock keeps retention from dropping events that the snapshot of a later statement still counts on.
+// timeoutSQL sets the timeout of a point-in-time query and disables JIT. It also reads leat.events to lock it, so that
+// retention cannot drop events that later statements of the transaction need.
 const timeoutSQL = `-- queries.timeout
 select set_config('statement_timeout', $1, true), set_config('jit', 'off', true), (select true from only leat.events limit 1)`
 
@@ -388,7 +391,7 @@ func (q *Queries) MessageAsOf(ctx context.Context, id eventstore.MessageID, m Mo
 	return message, wrap(err, "look at message %d as of %d", id, m.Position)
 }
 
-// at resets the channel state in b to what it was at the moment.
+// at clears b.Deleted and b.Trimmed if the channel was deleted, or the message trimmed, only after moment m.
 func (b *beginning) at(ctx context.Context, q *Queries, m Moment) (err error) {
 	if b.Deleted {
 		err = q.pool.QueryRow(ctx, deletedAtSQL, b.ChannelID, m.Position).Scan(&b.Deleted)

@@ -12,8 +12,8 @@ import (
 const pageEndSQL = `-- queries.pageEnd
 select leat_core.page_end($1, $2, $3, $4, $5)`
 
-// messagesAsOfSQL returns a page's messages with IDs up to $13. A message whose events were dropped cannot be filtered,
-// so it is always listed, with an origin that is missing from the log.
+// messagesAsOfSQL returns a page of a queue's messages at a past position, with IDs up to $13. A message whose events
+// retention has dropped cannot be filtered, so it is always listed, with origin 0, which matches no event.
 const messagesAsOfSQL = `-- queries.messagesAsOf
 with page as (
     select f.id, case when f.gone then 0 else coalesce(f.origin, f.id) end as origin, f.routing_key, f.rank, f.deliveries, f.due_at,

@@ -282,9 +282,9 @@ func TestAsOfInPages(t *testing.T) {
 	require.Equal(t, held, b.picture(&m, nil).Channels)
 }
 
-// If old partitions have left the log, the past is known from its beginning on. If they left before it had snapshots, the
-// past is known from the checkpoint on, and for a younger channel from its declaration on. For earlier times, the
-// queries return events_gone.
+// After retention drops old partitions, as-of queries work from the new start of the log. If there were no snapshots at
+// the time of the drop, they work only from the checkpoint, or for a newer channel from its declaration. For earlier
+// times, they return events_gone.
 func TestAsOfWhereTheLogIsGone(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

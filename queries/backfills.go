@@ -20,8 +20,8 @@ var backfills = []struct{ name, sql string }{
 	{"key index", keyBackfillSQL},
 }
 
-// snapshotBackfillSQL reports the progress of view snapshots if they are behind. A lag of less than twice the snapshot
-// interval (the weight in leat_core.span_end), counted in positions, is normal.
+// snapshotBackfillSQL reports the progress of view snapshots if they lag the log by more than twice the snapshot
+// interval, counted in positions. A smaller lag is normal. leat_core.span_end defines the interval.
 const snapshotBackfillSQL = `-- queries.snapshotBackfill
 select coalesce(s.position, 0), l.settled
 from leat_core.snapshot_before(null) s, leat_core.settled_position() l (settled)

@@ -124,8 +124,8 @@ func (q *Queries) Backlogs(ctx context.Context, recent time.Duration) ([]Backlog
 	return q.backlogs(ctx, backlogsSQL, recent)
 }
 
-// BacklogFronts is Backlogs at a bounded cost for each queue. It reads only the messages that have waited longest, so the numbers
-// of messages are lower bounds.
+// BacklogFronts describes the backlogs of all queues at a bounded cost per queue. Unlike Backlogs, it reads only the
+// messages that have waited longest, so its counts are lower bounds.
 func (q *Queries) BacklogFronts(ctx context.Context, recent time.Duration) ([]Backlog, error) {
 	return q.backlogs(ctx, backlogFrontsSQL, recent)
 }

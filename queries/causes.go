@@ -18,7 +18,8 @@ const recentEvents = 100_000
 
 const causesGenerationSQL = `(select p.generation from leat.projections p where p.name = 'causes' and p.state = 'live')`
 
-// recentCausesSQL returns the causes and effects that the projection does not have yet, and whether these are all.
+// recentCausesSQL scans the log for causedBy links that the "causes" projection has not processed yet. It returns the
+// causing and the caused message IDs, and whether the scan was complete.
 const recentCausesSQL = `-- queries.recentCauses
 with checkpoint as materialized (
     select coalesce(max(p.position), 0) as position from leat.projections p where p.name = 'causes' and p.state = 'live'
@@ -49,7 +50,8 @@ cross join lateral (
 order by 1
 limit $2`
 
-// effectIndex also finds the effects that the projection has not reached, unless it is too far behind.
+// effectIndex returns a function that finds the messages caused by given messages. It combines the "causes" projection
+// with a scan of newer events. complete is false if the projection lags too far to scan them all.
 func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete bool, err error) {
 	recent := map[eventstore.MessageID][]eventstore.MessageID{}
 	_, err = plannedOnce(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {

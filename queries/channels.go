@@ -182,15 +182,15 @@ left join lateral (
     select * from leat.stream_heads h where h.channel_id = c.id order by h.next_offset desc limit 1
 ) h on true
 left join counts n on n.channel_id = c.id
-left join lateral ( -- the ID of a copy is not the position of an event; its event follows shortly after
+left join lateral ( -- arrival time: use the next event, because a copy's ID is not an event position
     select e.at from leat_core.next_event(n.oldest) e
 ) e on true
 left join lateral (
     select e.at from leat_core.event(n.oldest_delivery) e limit 1
 ) v on true`
 
-// aggregatePlansSQL is for statements that read all rows of leat.queue_runs: it is much faster to hash them than to
-// sort them.
+// aggregatePlansSQL disables sorting for statements that aggregate all of leat.queue_runs, because hash aggregation is
+// much faster there.
 const aggregatePlansSQL = `-- queries.aggregatePlans
 select set_config('enable_sort', 'off', true)`
 
@@ -228,7 +228,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		}, channelsSQL, int32s(f.Channels), optional(f.Search), optional(f.Kind), f.Sort, after.number, after.text, limit)
 		return err
 	})
-	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // the totals come with each row, so an empty page lacks them
+	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // an empty page has no row to carry the totals, so get them from the first page
 		f.Cursor, f.Limit = "", 1
 		page, err = q.Channels(ctx, f)
 		page.Channels, page.Next = nil, ""

@@ -85,7 +85,7 @@ const choiceSQL = `
 const namedSQL = `
 left join leat.channels c on c.id = e.channel_id`
 
-// chunk is the result of one statement.
+// chunk summarizes the events that a LogReader has read with one SQL statement.
 type chunk struct {
 	events, weight int
 	last           eventstore.Position
@@ -101,8 +101,8 @@ func (c chunk) next(rows int) int {
 	return max(1, min(wanted, 4*rows, chunkEvents))
 }
 
-// read visits at most limit events of the window. If rows are much larger than before, it aborts the statement, which
-// closes the connection.
+// read calls visit for up to limit events in the reader's current range of positions. If the rows are much larger than
+// in earlier reads, it aborts the statement, which closes the connection.
 func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c chunk, err error) {
 	sql := eventsSQL
 	switch {

@@ -48,12 +48,13 @@ type mark struct {
 	text   string
 }
 
-// cursor encodes a mark. The prefix tells the order.
+// cursor encodes m as an opaque pagination cursor. The prefix identifies the sort order.
 func (m mark) cursor(prefix string) string {
 	return base64.RawURLEncoding.EncodeToString([]byte(prefix + strconv.FormatInt(m.number, 10) + "." + m.text))
 }
 
-// parseMark parses the result of mark.cursor. "" is the beginning.
+// parseMark decodes a pagination cursor into the sort key of the previous page's last row. An empty cursor selects the
+// first page.
 func parseMark(prefix, s string) (mark, error) {
 	if s == "" {
 		return mark{number: math.MinInt64}, nil

@@ -68,7 +68,8 @@ type DeadLetterGroupsFilter struct {
 	ByClass  bool                   // whether to join the groups of an error class, whatever their Detail
 }
 
-// A bitmap scan reads the rows of dead letters in physical order, which is five times as fast.
+// groupPlansSQL makes the planner use a bitmap scan for grouping dead letters. It reads their rows in physical order,
+// which is five times as fast as an index scan.
 const groupPlansSQL = `-- queries.groupPlans
 select set_config('enable_bitmapscan', 'on', true),
        set_config('enable_indexscan', 'off', true),

@@ -145,8 +145,8 @@ from leat.channels c
 where c.name = $1
   and c.deleted_at is null`
 
-// Outdated returns how many messages or dead letters the retention of a channel will remove at once, as a
-// transaction sees it.
+// Outdated returns how many messages or dead letters of a channel are already beyond its retention limits, as seen by
+// tx.
 func Outdated(ctx context.Context, tx pgx.Tx, channel string) (messages int64, err error) {
 	err = tx.QueryRow(ctx, outdatedSQL, channel).Scan(&messages)
 	return messages, wrap(err, "look for messages that are too old in %s", channel)

@@ -13,8 +13,9 @@ import (
 	"leat/eventstore"
 )
 
-// DeclaredAsOf is Declared at a past moment, computed from the log. Only declarations are those of that moment: progress,
-// failures and secrets are not in the log. The error is events_gone if retention has dropped the moment.
+// DeclaredAsOf returns the declared configuration at a past moment, computed from the log. Progress, failures and
+// secrets are not logged, so they do not reflect that moment. The error is events_gone if retention has dropped the
+// moment.
 func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err error) {
 	ctx, cancel := context.WithTimeout(ctx, asOfTimeout)
 	defer cancel()
@@ -28,7 +29,7 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 	return d, wrap(err, "read what was declared at position %d", m.Position)
 }
 
-// Tables reconstructed from the log have no indexes and no statistics.
+// pastPlansSQL disables nested loops and JIT, because tables reconstructed from the log have no indexes or statistics.
 const pastPlansSQL = `-- queries.pastPlans
 select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)`
 
@@ -36,8 +37,8 @@ select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true
 // channel names, because the live table keeps those.
 var catalogTable = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirrors|schedules|users|vhosts|permissions|configuration)\b`)
 
-// pastCatalog runs the select statements of DeclaredIn on the catalog of a position, so that the present and the
-// past share them.
+// pastCatalog wraps a transaction and rewrites its queries to read the catalog tables as of a log position. This lets
+// DeclaredIn use the same SQL for the present and the past.
 type pastCatalog struct {
 	pgx.Tx
 	at eventstore.Position

@@ -111,8 +111,8 @@ cross join (
 ) o
 where b.brokers * $1::integer + o.others > m.most - m.reserved`
 
-// All databases of a server share one lock table. A statement that reads the whole log locks each partition and its
-// indexes, and should leave half of the table to others.
+// wrongLocksSQL warns if PostgreSQL's lock table is too small. A statement that reads the whole log locks each
+// partition and its indexes. It should need at most half of the table, which all databases of the server share.
 const wrongLocksSQL = `-- queries.wrongLocks
 select 'locks',
        format('PostgreSQL has room for %s locks, and %s: when they run out, any statement can fail', t.sessions * t.each, n.who),
@@ -163,7 +163,8 @@ from (
 ) s
 where exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null)`
 
-// A broker has a temporary slot while somebody reads a stream there. Other slots belong to other programs.
+// wrongSlotsSQL reports problems with replication slots, such as unused or lagging ones that retain WAL. A broker has
+// only a temporary slot, while it serves stream readers; other slots belong to other programs.
 const wrongSlotsSQL = `-- queries.wrongSlots
 select 'slots',
        format('nobody reads the replication slot %s, which keeps %s of the write-ahead log until the disk is full, and holds back vacuum', s.slot_name, s.kept),
@@ -257,7 +258,8 @@ func (q *Queries) Examine(ctx context.Context, connections int, timeout time.Dur
 	return faults, nil
 }
 
-// Held returns the transactions that have held back vacuum, or the readers of the log, for longer than these times.
+// Held returns a fault for a transaction that has held back vacuum, and for one that has held back readers of the log,
+// for longer than the respective threshold.
 func (s *Status) Held(vacuum, log time.Duration) (faults []Fault) {
 	for _, held := range []struct {
 		check, why string

@@ -25,7 +25,8 @@ from leat.effects e`
 
 func (q *Queries) readEffects(ctx context.Context) (effects, error) { return q.source.effects(ctx) }
 
-// effects reads leat.effects at its first call, and keeps the result.
+// effects returns how each event kind changes a message's state and attempt count. It loads leat.effects on the first
+// call and caches it.
 func (l liveLog) effects(ctx context.Context) (effects, error) {
 	if known := l.q.effects.Load(); known != nil {
 		return *known, nil

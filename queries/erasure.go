@@ -7,8 +7,9 @@ import (
 	"leat/eventstore/archive"
 )
 
-// PlanErasure returns what an erasure would take from the continuous archive. The plan is empty if there is no such archive, or if
-// the log has dropped nothing. It is also empty if only other brokers read the archive, and then unread is its location.
+// PlanErasure returns what an erasure would remove from the continuous archive. The plan is empty if there is no such
+// archive, or if retention has dropped nothing from the log. If only other brokers can read the archive, the plan is
+// empty too, and the "unread" result is the archive's location.
 func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) (plan *archive.ErasurePlan, unread string, err error) {
 	var begin eventstore.Position
 	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {

@@ -21,7 +21,7 @@ type EventsFilter struct {
 	Kinds        []eventstore.Kind
 	MessageID    eventstore.MessageID
 	Actor        string  // a client, or a user with all its clients
-	RoutingKey   *string // matches message.published and other events with a single key; nil selects all
+	RoutingKey   *string // selects events whose own routing key equals this; nil does not filter
 	DedupID      string  // matches message.published events only
 	Kept         bool    // also read the individual events that retention kept from the dropped part of the log
 	Backwards    bool    // from the last event to the first

@@ -7,7 +7,7 @@ import (
 	"leat/eventstore"
 )
 
-// Death exports death.
+// Death returns the position at which a message was dead-lettered. It exposes Queries.deaths to tests.
 func (q *Queries) Death(ctx context.Context, id eventstore.MessageID) (eventstore.Position, error) {
 	b, err := q.beginning(ctx, id)
 	if err != nil {

@@ -27,7 +27,7 @@ type family struct {
 	left    int // how many more messages may be added to the tree
 }
 
-// relative is a member with its place in the tree.
+// relative is a node of the lineage tree: a message, with links to its copies.
 type relative struct {
 	Member
 	begun  beginning
@@ -52,8 +52,8 @@ func (r *relative) list(depth int, visit func(Member)) {
 	}
 }
 
-// grow adds the messages in first to the lineage tree, and then their copies, recursively. Those messages may descend
-// from each other. For the last of them, it adds only copies whose IDs exceed after.
+// grow adds the given messages to the lineage tree, and then their copies, recursively. The given messages may descend
+// from each other. after is a paging cursor for the last of them: only its copies with higher IDs are added.
 func (f *family) grow(ctx context.Context, first []beginning, after eventstore.MessageID) error {
 	generation := first
 	for depth := 0; len(generation) > 0; depth++ {
@@ -143,7 +143,7 @@ func (l liveLog) familyEvents(ctx context.Context, list []beginning, limit int) 
 		ids, channels, unsettled, int64s(deaths), max(familyStep, familyBatches/len(list)), limit)
 }
 
-// readEvents reads the events of members.
+// readEvents loads the event history of the given messages of a lineage.
 func (f *family) readEvents(ctx context.Context, members []*relative) error {
 	list := make([]beginning, len(members))
 	for i, r := range members {
@@ -169,7 +169,7 @@ func (f *family) readEvents(ctx context.Context, members []*relative) error {
 	return nil
 }
 
-// familyEvent is an event of the nth member.
+// familyEvent is an event of one message in a lineage. n is that message's 1-based index in the list that was queried.
 type familyEvent struct {
 	Event
 	n   int
@@ -194,7 +194,8 @@ func (r *relative) take(events []familyEvent, limit int, known effects) {
 			r.correction = correctionOf(e.Data)
 		}
 	}
-	// Any events after the search's cutoff are later republishes of the message.
+	// If the event search stopped early, truncate the history there and mark it incomplete. Anything after that point
+	// is a later republish.
 	if cut := slices.IndexFunc(events, func(e familyEvent) bool { return e.cut }); cut >= 0 {
 		whole, events = false, events[:cut]
 	} else if !whole {

@@ -19,7 +19,7 @@ import (
 const (
 	findEvents = 50_000
 	findLikely = 256      // candidate events from the key index
-	findBytes  = 64 << 20 // bytes of payloads
+	findBytes  = 64 << 20 // maximum payload bytes that one statement searches
 )
 
 // findAge is how far back Find scans by default.
@@ -58,7 +58,7 @@ type Found struct {
 	Since    time.Time            // the filter's Since, or its default
 	From, To eventstore.Position  // the range to search
 	Searched eventstore.Position  // all positions from this one up have been searched
-	BeforeID eventstore.MessageID // last ID found, if the limit stopped the search partway through the event before Searched
+	BeforeID eventstore.MessageID // last ID found, if the limit was reached within the event at position Searched-1
 	Complete bool                 // the whole range is searched; otherwise the limit has ended the search
 }
 
@@ -103,8 +103,9 @@ from (
 ) w
 where w.after < $4`
 
-// A copy has the content of its origin. As a prefilter, a payload that contains a text must contain its raw bytes,
-// unless it uses backslash escapes. Search words may also match outside the payload.
+// findSQL finds the published messages and copies in a range of the log that may match a search. A copy is matched by
+// the content of its original. Payloads are only prefiltered: they pass if they contain the search text literally, or
+// use backslash escapes that could hide it. Full-text terms may also match the metadata.
 const findSQL = `-- queries.find
 select m.position,
        m.id,
@@ -219,8 +220,9 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 const firstEventSQL = `-- queries.firstEvent
 select b.first_position, e.at from leat.log_begin b, leat_core.next_event(b.first_position) e`
 
-// beginSearch gives a filter its default beginning, and returns the time of that; it is zero for the beginning of all history. A
-// scan goes back a day. A search by key covers the whole log, but only the same day of the archive, which is slower to read.
+// beginSearch sets the default start of a search, and returns its time, or zero for all history. An unindexed search
+// goes back one day. A search by key covers the whole live log, but at most the last day of the archive, which is
+// slower to read.
 func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Time, err error) {
 	var (
 		first   eventstore.Position
@@ -249,8 +251,8 @@ func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Ti
 	return since, err
 }
 
-// rangeToSearch returns the positions of a filter. If its beginning is open, the range begins after the partitions that were
-// dropped by hand, because the caller has not asked for those.
+// rangeToSearch returns the range of log positions that a filter covers. If the caller gave no start (open is true),
+// manually dropped partitions are not an error: the range starts after them.
 func (q *Queries) rangeToSearch(ctx context.Context, f EventsFilter, open bool) (reach, error) {
 	for {
 		all, err := q.source.findRange(ctx, &f)
@@ -267,7 +269,8 @@ func (l liveLog) now(ctx context.Context) (time.Time, error) {
 	return now, err
 }
 
-// findRange ends at the last position, because a search need not wait for open transactions.
+// findRange returns the range of positions to search. It may extend to the very end of the log, because a search need
+// not wait for open transactions.
 func (l liveLog) findRange(ctx context.Context, f *EventsFilter) (reach, error) {
 	all, to, err := l.q.span(ctx, f, 0)
 	return reach{all.low, to}, err
@@ -384,7 +387,7 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p piece) ([]hit, err
 	return slices.DeleteFunc(hits, func(h hit) bool { return h.wrong || f.repeats(h) }), err
 }
 
-// inPayload reports whether a payload is JSON and has all texts.
+// inPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.
 func (c *Content) inPayload(payload []byte) bool {
 	for path, text := range c.Payload {
 		d := jsontext.NewDecoder(bytes.NewReader(payload), jsontext.AllowDuplicateNames(true))
@@ -399,8 +402,8 @@ func (c *Content) inPayload(payload []byte) bool {
 	return true
 }
 
-// hasText reads a value, and reports whether it has the text at the path, in which a dot follows each name.
-// An element of an array has the path of the array. A name may have dots.
+// hasText consumes one JSON value from d, and reports whether it has the given text at path. The path ends in a dot, as
+// in "order.id.". Array elements share the path of their array, and field names may themselves contain dots.
 func hasText(d *jsontext.Decoder, path, text string) (found bool, err error) {
 	token, err := d.ReadToken()
 	if err != nil {

@@ -75,7 +75,7 @@ func place(text []byte, word string) int {
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
-// unescaped returns JSON with the fewest backslashes, and other text as it is.
+// unescaped decodes the unnecessary escape sequences in JSON text. It returns other text unchanged.
 func unescaped(text []byte) []byte {
 	if bytes.IndexByte(text, '\\') >= 0 {
 		if plain, err := jsontext.AppendFormat(nil, text, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)); err == nil {

@@ -28,7 +28,8 @@ type FlowFilter struct {
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
 	// Allow gets the channel of the message before anything else is read. Its error ends the query. nil allows all.
 	Allow func(channel string) error
-	// Visible selects the channels whose messages fill the page. The flow also leads through the others. nil selects all.
+	// Visible selects the channels whose messages are returned. Messages in other channels are still traversed. nil
+	// selects all.
 	Visible func(channel string) bool
 }
 
@@ -40,7 +41,8 @@ type Flow struct {
 	Truncated bool          // the flow may have messages that no page includes
 }
 
-// FlowMessage is a message of a flow. Its Member has no Depth and no NextCopies.
+// FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are
+// not set.
 type FlowMessage struct {
 	Member
 	CausedBy    []eventstore.MessageID // set for a published message; a copy has a parent instead
@@ -56,7 +58,8 @@ type FlowMessage struct {
 	Erased    bool
 }
 
-// Flow returns a page of the flow of a message. It leaves out messages that have left the log.
+// Flow returns a page of a message's flow: the graph of messages connected to it by causation or copying. It omits
+// messages that are no longer in the log.
 func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilter) (flow Flow, err error) {
 	after, err := f.check()
 	if err != nil {
@@ -73,7 +76,8 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 	return flow, wrap(err, "read the flow of message %d", id)
 }
 
-// flowStart looks up the message whose flow is requested. allow is FlowFilter.Allow.
+// flowStart looks up the message whose flow is requested. The optional allow callback checks that the caller may access
+// its channel.
 func (q *Queries) flowStart(ctx context.Context, id eventstore.MessageID, allow func(string) error) (*beginning, error) {
 	b, err := q.beginning(ctx, id)
 	switch {
@@ -110,8 +114,8 @@ const flowPrefix = "o."
 // flowPlace is the sort key of a message in a flow, from near to far. All edges into a message exist from its creation,
 // so its key is stable while the flow grows, and no page repeats or skips it.
 type flowPlace struct {
-	// Branch 0 is the message with its ancestors, and branch 1 its descendants. Branch n+1 has the further descendants of the nth
-	// generation of ancestors.
+	// Branch 0 holds the requested message and its ancestors, and branch 1 its descendants. Branch 2 holds the other
+	// descendants of its parents, branch 3 those of its grandparents, and so on.
 	branch     int
 	generation int // distance in generations from the start of the message's branch of the flow
 	id         eventstore.MessageID

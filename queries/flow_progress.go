@@ -36,14 +36,15 @@ type FlowStep struct {
 	Point   string
 	Status  string
 	State   State  // of the message in its queue; "" for a point
-	Error   string // why it or its last attempt has failed, or why its point is paused
+	Error   string // why the message or its last attempt failed, or why the replication point is paused
 }
 
 func (p *FlowProgress) settled() bool {
 	return !p.Unconfirmed && !p.TooLarge && !slices.ContainsFunc(p.Steps, func(s FlowStep) bool { return s.Status != StepDelayed })
 }
 
-// FlowProgress examines a message and its descendants. allow is FlowFilter.Allow.
+// FlowProgress reports the unfinished work of a message and its descendants. The optional allow callback checks that
+// the caller may access the message's channel.
 func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
 	progress, found, err := q.flowProgress(ctx, id, allow)
 	if err == nil && progress.settled() {
@@ -112,7 +113,7 @@ func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*relati
 	return w.visit(ctx, slices.Sorted(maps.Keys(w.found)))
 }
 
-// trouble is what the history of a message says about its failures, beyond its state.
+// trouble holds the details of a message's failures and retries, collected from its events.
 type trouble struct {
 	failure  string    // why its last attempt failed, or why it was dead-lettered
 	backsOff bool      // the due time is a retry backoff, not set by a publisher, a snooze or an operator
@@ -186,7 +187,8 @@ where case o.outcome
 end
 order by m.n, p.name`
 
-// stepsOfPoints returns a step for each point that has not passed one of the messages, or has parked it.
+// stepsOfPoints returns a FlowStep for each replication point that has yet to process one of the given stream messages,
+// or has parked it (set it aside after a failure).
 func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowStep, error) {
 	channels, offsets, positions := make([]int32, len(list)), make([]int64, len(list)), make([]int64, len(list))
 	for i, b := range list {

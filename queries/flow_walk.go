@@ -14,14 +14,14 @@ const (
 	flowGenerations = 1000 // generations of descendants, summed over all branches
 )
 
-// flowWalk traverses the causes, effects and copies of a message, in flowPlace order, until it has filled a page. It
-// traverses the earlier pages again, but reads a message's history only if the message is on this page or its copies
-// are needed.
+// flowWalk builds one page of a message's flow: the graph of its causes, its copies and the messages it caused, nearest
+// first. Each page repeats the traversal of the earlier ones, but loads a message's history only if the message is on
+// this page or its copies are needed.
 type flowWalk struct {
 	family
 	filter FlowFilter
 	after  flowPlace
-	page   []flowPlace // one beyond the limit shows that there is a next page
+	page   []flowPlace // this page's messages, plus one extra if there is a next page
 
 	found       map[eventstore.MessageID]bool       // messages already placed in the flow
 	begun       map[eventstore.MessageID]*beginning // cache of message lookups; nil for a message that the source lacks
@@ -99,7 +99,8 @@ func (w *flowWalk) ascend(ctx context.Context, id eventstore.MessageID) (line []
 	return line, nil
 }
 
-// branchOut adds the descendants of the message, and then those of each generation of its ancestors if the scope has them.
+// branchOut adds the requested message's descendants to the flow. If the scope is FlowAll, it then adds the other
+// descendants of its ancestors, starting with its parents.
 func (w *flowWalk) branchOut(ctx context.Context, line [][]eventstore.MessageID) error {
 	effectsOf, complete, err := w.queries.source.effectIndex(ctx)
 	if err != nil {
@@ -116,7 +117,7 @@ func (w *flowWalk) branchOut(ctx context.Context, line [][]eventstore.MessageID)
 	return err
 }
 
-// descend adds a branch: what follows from some messages, generation by generation.
+// descend adds the descendants of the given messages to the flow as one branch, a generation at a time.
 func (w *flowWalk) descend(ctx context.Context, branch int, ids []eventstore.MessageID) (err error) {
 	for at := (flowPlace{branch: branch, generation: 1}); !w.full() && !w.exhausted; at.generation++ {
 		if ids, err = w.children(ctx, ids, w.needed(at)); err != nil {
@@ -138,16 +139,17 @@ func (w *flowWalk) descend(ctx context.Context, branch int, ids []eventstore.Mes
 	return nil
 }
 
-// needed returns how many effects to fetch for a generation: enough to fill the page or the flow, even if they include
-// every message found so far.
+// needed returns the row limit for looking up the messages that a generation has caused. It is large enough to fill the
+// page or the whole flow, even if the lookup also returns every message found so far.
 func (w *flowWalk) needed(generation flowPlace) int {
-	if w.filter.Visible != nil || !generation.follows(w.after) { // any number of effects may be hidden, or belong to earlier pages
+	if w.filter.Visible != nil || !generation.follows(w.after) { // fetch the maximum: any number of results may be hidden or belong to earlier pages
 		return flowMessages + 1
 	}
 	return len(w.found) + w.filter.Limit + 1 - len(w.page)
 }
 
-// children returns the copies and corrections of messages, and their first effects.
+// children returns the direct descendants of the given messages: their copies, their corrections, and the messages they
+// caused. The effects argument limits the number of caused messages.
 func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, effects int) ([]eventstore.MessageID, error) {
 	members, err := w.visit(ctx, ids)
 	if err != nil {
@@ -157,7 +159,7 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 	if err != nil {
 		return nil, err
 	}
-	children, err := w.effectsOf(ctx, ids, effects) // includes effects of messages that are no longer in the log
+	children, err := w.effectsOf(ctx, ids, effects) // finds the messages they caused, even if they themselves have left the log
 	for i := range copies {
 		children, w.begun[copies[i].ID] = append(children, copies[i].ID), &copies[i]
 	}
@@ -169,15 +171,15 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 	return children, err
 }
 
-// newOf returns the lowest IDs that are not yet in the flow, up to room, and whether there were more. It ignores the ID
-// 0.
+// newOf returns, in ascending order, the nonzero IDs that are not yet in the flow. The room argument limits their
+// number, and cut reports whether any were omitted.
 func (w *flowWalk) newOf(ids []eventstore.MessageID, room int) (_ []eventstore.MessageID, cut bool) {
 	slices.Sort(ids)
 	ids = slices.DeleteFunc(slices.Compact(ids), func(id eventstore.MessageID) bool { return id == 0 || w.found[id] })
 	return ids[:min(len(ids), room)], len(ids) > room
 }
 
-// add gives messages their places in a generation, and puts those after the cursor on the page.
+// add marks one generation of messages as found, and appends to the page those that sort after the pagination cursor.
 func (w *flowWalk) add(ctx context.Context, at flowPlace, ids []eventstore.MessageID) error {
 	var later []eventstore.MessageID
 	for _, at.id = range ids {
@@ -239,7 +241,7 @@ func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun
 	return begun, nil
 }
 
-// visit is like begin, but also loads the messages' histories.
+// visit returns the messages with the given IDs, loading the event history of any that are not yet cached.
 func (w *flowWalk) visit(ctx context.Context, ids []eventstore.MessageID) (members []*relative, err error) {
 	begun, err := w.begin(ctx, ids)
 	if err != nil {

@@ -20,22 +20,19 @@ type Event struct {
 // the message's ID. lateSQL looks up the later ones in an index.
 const near = "16384" // distance in log positions from a message's ID; must match the index events_late
 
-// walkSQL follows the events of a message m, on the index events_batches. It starts at
-// m.after, which is the message's id or an event that names it. Each step finds the next
-// near batch event of the channel that names the message. It makes only as many steps as
-// are asked for, and it stops at the event that ends the message. For a waiting message,
-// each event that it passes costs one index entry and one list of ids.
+// walkSQL is a recursive query that finds the events of message m that closely follow it in the log, using the index
+// events_batches. It starts at m.after, which is the message's ID or one of its events. Each step finds the channel's
+// next event that lists the message's ID. It takes only as many steps as the outer query needs, and stops at the
+// message's final event. While the message waits, each unrelated event costs one index entry and one list of IDs.
 //
-// If no consumer settles the message (m.unsettled), only events of its own transaction name
-// it. A step looks at most at m.most batch events, unless that is null. If none of them
-// names the message, the step is marked as cut.
+// A message that consumers never settle (m.unsettled) is listed only by events of its own transaction. Each step
+// examines at most m.most events, unless that is null. A step that hits this limit without a match is marked as cut.
 //
-// After some events, another event of the same transaction may follow: a death after an
-// expiry, or a copy to another channel after a death. All of them have nearly the same
-// time. So a clearly later event shows that no such event followed.
+// A seemingly final event may be followed by another in the same transaction: dead-lettering after an expiry, or a copy
+// to another channel after dead-lettering. These have almost the same timestamp, so the scan stops at the first clearly
+// later event.
 //
-// A message may be published again at any time. The walk skips these events, and
-// republishedSQL finds them.
+// Republish events can occur at any time, so this query skips them, and republishedSQL finds them.
 const walkSQL = `
     with recursive steps as (
         select m.after as position, e.kind, e.at, e.data, true as named, false as cut,
@@ -73,7 +70,7 @@ const walkSQL = `
                       and b.message_ids is not null
                       and leat_core.is_active(b.position)
                     order by b.channel_id, b.position
-                    limit (select m.most)) -- an unknown limit keeps the planner from sorting
+                    limit (select m.most)) -- the subquery hides the limit from the planner, which would otherwise sort
                     limit m.most
                 ) b
             ) b
@@ -97,9 +94,9 @@ const namesSQL = `((m.id = any (b.message_ids) or coalesce(b.message_ranges @> m
                         and b.kind <> 'message.erased'
                         and (b.kind <> 'message.routed' or b.data ->> 'cause' <> 'republish'))`
 
-// lateSQL uses the index events_late to find the events of message m that lie beyond the range of walkSQL, unless
-// walkSQL has already found the message's final event. It compares a difference of positions, so that the planner does
-// not choose the primary key instead.
+// lateSQL uses the index events_late to find the events of message m that occurred long after its publish. It is
+// skipped if the scan of nearby events (walkSQL) has already found the message's final event. The condition compares a
+// difference of positions, so that the planner does not choose the primary key instead.
 const lateSQL = `
     select b.position, false as cut
     from leat_core.closed_late(m.channel, m.id, leat_core.active_from()) b
@@ -163,7 +160,7 @@ from (
                 then $1::bigint
                 else greatest($1::bigint, $3::bigint)
             end
-            offset 0 -- leat_core.event cannot be inlined with a subquery as its argument
+            offset 0 -- keeps this subquery out of the argument of leat_core.event, so that it can be inlined
         ) a (after)
     ) m
     cross join lateral (
@@ -319,7 +316,8 @@ cross join lateral (
     limit 1
 ) d (position)`
 
-// never is the dead-letter position of a message that is not dead.
+// never is a sentinel log position, higher than any real one, for an event that has not happened, such as the
+// dead-lettering of a live message.
 const never = eventstore.Position(math.MaxInt64)
 
 // deaths returns the position at which each message was dead-lettered, or never. A dead letter's history ends there, so

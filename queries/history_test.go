@@ -179,9 +179,9 @@ func TestHistoryStopsAtTheEnd(t *testing.T) { // not parallel: it counts what th
 	}
 }
 
-// The history contains all events of the message: soon after its publish or millions of
-// positions later, in batches of its own or with messages of any age. The query reads no
-// other events, except batch events from the time of the message.
+// A message's history contains all of its events, whether they come soon after its publish or millions of positions
+// later, and whether or not they also cover messages of other ages. The only unrelated events that the query reads are
+// batch events written close to the publish.
 func TestHistoryOfWhatIsLate(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})

@@ -26,7 +26,7 @@ func objectOf(text []byte) jsonbObject {
 	return o
 }
 
-// text orders the members as jsonb does: by the length of their names first.
+// text serializes the object as jsonb does, with its keys sorted by length and then bytewise.
 func (o jsonbObject) text() json.RawMessage {
 	text := []byte{'{'}
 	for i, name := range slices.SortedFunc(maps.Keys(o), func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) }) {

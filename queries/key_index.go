@@ -6,8 +6,8 @@ import (
 	"leat/eventstore"
 )
 
-// keyBackfillSQL reports the key index as lagging if it lacks more events than a few seconds at peak throughput
-// produce.
+// keyBackfillSQL reads the progress of building the key index, as positions indexed and positions in total. It returns
+// a row only if the index is more than 250,000 positions behind, which is a few seconds at peak throughput.
 const keyBackfillSQL = `-- queries.keyBackfill
 select greatest(n.position - p.first, 0), p.settled - p.first + 1
 from (
@@ -34,7 +34,7 @@ func (s indexSearch) keyed() bool {
 // piece is the range of log positions that a search reads next.
 type piece struct {
 	reach
-	indexed   bool                  // the key index covers the piece; otherwise any event may match
+	indexed   bool                  // the key index covers this range; otherwise any event in it may match
 	positions []eventstore.Position // positions of the candidate events, in search order
 }
 
@@ -45,8 +45,9 @@ select p.first, p.last, p.positions from leat_core.search_index($1, $2, $3, $4, 
 // usually lacks the newest events anyway.
 const leastIndexed = 1024
 
-// searchIndex returns the first piece of a range, or the last if backwards. The parameter enough limits its candidate
-// positions.
+// searchIndex searches the key index within a range of log positions. It returns the first subrange (the last if
+// backwards is set) and, if the index covers it, the positions that may match. The "enough" argument limits their
+// number.
 func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all reach, backwards bool, enough int) (p piece, err error) {
 	if all.high-all.low < leastIndexed {
 		return piece{reach: all}, nil
@@ -57,8 +58,8 @@ func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all reach, bac
 	return p, err
 }
 
-// toRead returns the range from the first to the last event that may match, and their positions. These are nil if the
-// piece is not indexed, or the events lie so close together that a scan is cheaper.
+// toRead returns the log range to read and the candidate positions in it. The positions are nil, meaning scan the whole
+// range, if the key index does not cover it or the candidates are so dense that a scan is cheaper.
 func (p piece) toRead() (reach, []eventstore.Position) {
 	if !p.indexed {
 		return p.reach, nil

@@ -147,7 +147,8 @@ func (b bench) backfills() (names []string) {
 	return names
 }
 
-// The index loses what an erasure or retention removes from the log. verify finds damage, and rebuild repairs it.
+// Erasure and retention also remove the affected entries from the key index. Verification detects a damaged index, and
+// a rebuild repairs it.
 func TestKeyIndexFollowsTheLog(t *testing.T) {
 	t.Parallel()
 	ctx, b := t.Context(), keyedLog(t)
@@ -205,7 +206,8 @@ func TestKeyIndexFollowsTheLog(t *testing.T) {
 	b.index()
 	requireEntries(`key_term('dropped')`, 1)
 
-	// Retention runs after the first step of two searches. Only the one that has asked for the dropped positions fails.
+	// Run retention while two searches are in progress. Only the search whose explicit From position has been dropped
+	// should fail.
 	b.publish("busy", numbered(1)...) // this event is not indexed, so the search reads it in a separate step
 	var dropped eventstore.Position
 	_, err = b.Find(ctx, queries.FindFilter{RoutingKey: new("recent"), From: 1}, func(queries.Found) {

@@ -15,7 +15,7 @@ type Lineage struct {
 	Truncated bool     // parts were left out; members have the cursors to read them
 }
 
-// Member is a message of a family.
+// Member is one message in a lineage: the original, a copy or a correction.
 type Member struct {
 	ID         eventstore.MessageID
 	OriginID   eventstore.MessageID // the original message that stores the payload; a correction stores its own
@@ -26,13 +26,13 @@ type Member struct {
 	RoutingKey string
 	State      State   // "" if events were left out
 	Events     []Event // without the ids of other messages, and without content
-	NextEvents string  // cursor of History if events were left out
-	NextCopies string  // cursor of this message's Lineage if copies were left out
+	NextEvents string  // if Events is truncated, the cursor to pass to History for the rest
+	NextCopies string  // if copies were omitted, the cursor to pass to Lineage for the rest
 }
 
-// Causes of copies. CauseDeadLetter: the parent died. CauseRepublish: the parent was
-// published again. CauseCorrection: the member is no copy, but replaces its parent, a dead letter.
-// The other causes are link and redrive.
+// Reasons why a message was derived from its parent, besides "link" and "redrive". CauseDeadLetter: the parent was
+// dead-lettered. CauseRepublish: the parent was published again. CauseCorrection: the message is not a copy, but a
+// corrected replacement for a dead-lettered parent.
 const (
 	CauseDeadLetter = "dead_letter"
 	CauseRepublish  = "republish"
@@ -41,7 +41,7 @@ const (
 
 // LineageFilter selects a part of a family.
 type LineageFilter struct {
-	Cursor string // NextCopies of the message
+	Cursor string // the message's NextCopies from an earlier result, to list more of its copies
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit; members between the origin and the message do not count
 }
 
@@ -87,8 +87,8 @@ func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, afte
 	return nil
 }
 
-// FamilyHistory is like Lineage with the maximum limit, but also continues the members' truncated histories. The
-// parameter more limits the additional events.
+// FamilyHistory returns a message's origin and its copies, up to MaxLimit, with their events. Unlike Lineage, it goes
+// on to fetch the rest of any truncated history. The last argument limits the number of these extra events.
 func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, more int) (Lineage, error) {
 	l, err := q.Lineage(ctx, id, LineageFilter{Limit: MaxLimit})
 	if err != nil || !l.Truncated {
@@ -103,7 +103,7 @@ func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, mo
 				return l, err
 			}
 			m.Events = append(m.Events, page.Events...)
-			more -= max(len(page.Events), familyEvents) // charge a minimum, so that empty pages also use up the limit
+			more -= max(len(page.Events), familyEvents) // even an empty page uses up some of the event budget, so the loop always ends
 		}
 		l.Truncated = l.Truncated || m.NextEvents != "" || m.NextCopies != ""
 	}

@@ -104,8 +104,8 @@ func TestG6CopiesAreMessages(t *testing.T) {
 	}
 }
 
-// One message goes to ten queues. In a batch, the messages stay separate, with their own
-// keys up to the greatest length.
+// Lineage follows a message that fans out to ten queues. Messages routed in one batch each keep their own lineage and
+// routing key, even a key of the maximum length.
 func TestG6FanOut(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -185,8 +185,8 @@ func (b bench) eventsOf(id eventstore.MessageID) []queries.Event {
 	return events
 }
 
-// A message without a matching link is in no channel, however many messages pass there
-// later.
+// A message that matches none of its exchange's links is reported as unroutable, however many later messages the
+// exchange routes.
 func TestG6Unroutable(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -375,7 +375,7 @@ func (b bench) routings(id eventstore.MessageID) (positions []int64) {
 
 var hits = regexp.MustCompile(`shared hit=(\d+)(?: read=(\d+))?`)
 
-// buffers returns how many pages a statement reads, if it runs as in the queries.
+// buffers returns how many database pages a statement reads under the planner settings that package queries uses.
 func (b bench) buffers(sql string, args ...any) (n int) {
 	b.t.Helper()
 	require.NoError(b.t, pgx.BeginFunc(b.t.Context(), b.pool, func(tx pgx.Tx) error {

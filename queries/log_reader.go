@@ -25,7 +25,7 @@ type LogReader struct {
 	rows     int                   // how many rows to ask for next
 	most     int                   // bytes that the next chunk may have
 	message  *beginning            // the message whose events the filter selects, if any
-	named    cursor                // the last event read from that message's history
+	named    cursor                // when filtering by message: the last event read from its history
 	restore  *Event                // a pending log.restored event, which a tailing reader gets despite its filter
 	row      eventRow              // scan buffer, reused for every row
 }
@@ -97,7 +97,7 @@ func (r *LogReader) Complete() bool {
 	return r.left <= 0 || r.filter.Backwards || (r.filter.To > 0 && r.all.low > r.filter.To)
 }
 
-// Settled is the last position that the reader reads for now.
+// Settled returns the upper bound of the reader's range of log positions, which Extend can raise.
 func (r *LogReader) Settled() eventstore.Position { return r.all.high }
 
 // Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
@@ -131,7 +131,8 @@ func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 	return wrap(err, "read the log")
 }
 
-// readOn reads the next events. low is the first position that Next reads.
+// readOn reads the next events, first waiting for open transactions if necessary. The low argument is the position at
+// which the current call to Next began.
 func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit func(*Event)) (err error) {
 	if r.all.empty() && !r.Done() {
 		if err := r.settle(ctx); err != nil {
@@ -280,7 +281,8 @@ func (r *LogReader) nextOfMessage(ctx context.Context, visit func(*Event)) (err 
 	return nil
 }
 
-// historyBackwards reads a whole history for its last events.
+// historyBackwards visits a message's latest matching events, newest first. A history can only be read forwards, so it
+// reads all of it and keeps the tail.
 func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) error {
 	var last []Event // the newest events that match
 	keep := min(r.left, MaxLimit)

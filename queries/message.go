@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// States of messages that are in no queue, in addition to the states of settled messages.
+// States of messages that are not in a queue. The states that result from settling a message are declared elsewhere.
 const (
 	Redriven   State = "redriven"   // recovered to another channel, as a copy
 	Routed     State = "routed"     // published to an exchange, which has only sent copies
@@ -102,7 +102,8 @@ func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Mo
 	return m, nil
 }
 
-// settle applies the current time, and the deletion of the channel, to a message.
+// settle applies the state changes that are not in a message's own events: it becomes Deleted if its channel was
+// deleted while holding it, and Ready if its delay has passed.
 func (m *Message) settle(now time.Time, deleted bool) {
 	switch m.State {
 	case Delayed, Ready, InFlight, Dead, Streamed, Trimmed:

@@ -122,8 +122,8 @@ with runs as (
     (select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + ` and ` + aheadSQL + `)
 )` + messagesOfRunsSQL + pageOfMessagesSQL
 
-// keyMessagesSQL reads a page of a queue's messages for one routing key. The key's waiting messages are indexed in ID
-// order. Rows that hold several keys have to be scanned.
+// keyMessagesSQL reads a page of a queue's messages for one routing key. An index provides the key's waiting messages
+// in ID order, but rows of leat.queue_runs that batch messages of several keys have to be scanned.
 const keyMessagesSQL = `-- queries.keyMessages
 with runs as (
     (
@@ -307,7 +307,7 @@ func (q *Queries) messagesNow(
 	return rows, err
 }
 
-// cause returns the parameter of causeSQL.
+// cause returns the dead-letter filters (reason, detail and error class) as the array parameter that causeSQL expects.
 func (f *MessagesFilter) cause() []*string {
 	return []*string{optional(f.Reason), f.Detail, f.ErrorClass}
 }

@@ -15,8 +15,8 @@ type Mirror struct {
 	Name       string
 	Stream     string // "": the log
 	Target     string
-	Next       int64 // offset of the stream, or position of the log
-	Lag        int64 // number of offsets or positions from Next on
+	Next       int64 // next stream offset or log position to copy
+	Lag        int64 // number of offsets or positions not yet copied
 	MirroredAt *time.Time
 	Failure    string // why the mirror has stopped; "" while it works
 	FailedAt   *time.Time

@@ -6,8 +6,7 @@ import "github.com/jackc/pgx/v5"
 // single oversized row gets a page of its own.
 const pageBytes = 8 << 20
 
-// sized is a row of a page. total is how many rows the page would have without the bound on
-// its size.
+// sized is a result row, along with the number of rows that its page would have if it had no byte limit.
 type sized[T any] struct {
 	row   T
 	total int

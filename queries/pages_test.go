@@ -68,7 +68,7 @@ func stir(b bench, queue string) {
 	}
 }
 
-// seen returns the messages of the view.
+// seen returns the IDs of a queue's matching messages according to the SQL view leat.queue_messages.
 func seen(b bench, queue string, f queries.MessagesFilter) []eventstore.MessageID {
 	b.t.Helper()
 	rows, err := b.pool.Query(b.t.Context(), `

@@ -28,8 +28,9 @@ type PastMessage struct {
 	Gone     bool                // it was erased, or its origin is older than the archive
 }
 
-// PastMessages visits messages in the order in which they came into their channel, and returns the range of positions that it has
-// read. It needs Queries of an archive. If an erasure replaces a file meanwhile, it continues after the last visited message.
+// PastMessages visits archived messages in the order in which they entered their channel, and returns the range of
+// positions read. q must have an archive. If an erasure rewrites an archive file during the read, it resumes after the
+// last visited message.
 func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*PastMessage) error) (from, to eventstore.Position, err error) {
 	var last hit
 	err = q.archive.Read(ctx, func(s *archive.Snapshot) error {

@@ -11,9 +11,10 @@ import (
 	"leat/eventstore"
 )
 
-// pausesSQL finds the events that paused or resumed queues, and each queue's first settings event. It compares
-// consecutive events, since each channel.altered has the whole policy. Declarations are looked up by position, because
-// temporary queues leave declarations in every log partition.
+// pausesSQL finds the events that paused or resumed queues, plus the first event with each queue's policy. Every
+// channel.altered event stores the whole policy, so pauses are detected by comparing consecutive events. A queue's
+// declaration is fetched by its position, because a search would open every log partition: temporary queues leave
+// declarations in all of them.
 const pausesSQL = `-- queries.pauses
 select a.channel_id,
        a.position,
@@ -49,8 +50,8 @@ func (l liveLog) pauses(ctx context.Context, list []beginning) ([][]pause, error
 	return pauses, err
 }
 
-// addPauses adds the pauses of their queues to the events of the members, because a pause delays messages
-// without naming them.
+// addPauses adds each queue's pause and resume events to the histories of the lineage's messages in that queue. These
+// events delay messages but do not list their IDs, so they need a separate lookup.
 func (f *family) addPauses(ctx context.Context) error {
 	var queued []beginning
 	for _, r := range f.members {
@@ -68,7 +69,7 @@ func (f *family) addPauses(ctx context.Context) error {
 	return nil
 }
 
-// pause is an event with the settings of a queue.
+// pause is an event that sets a queue's policy, and so may pause or resume the queue.
 type pause struct {
 	Event
 	reason string // "": the queue is not paused

@@ -34,8 +34,7 @@ func fill(t *testing.T, b bench) {
 	require.NoError(t, err)
 }
 
-// Each frequent statement reads full tables through indexes. This holds for plans with
-// known parameters and for generic plans.
+// No frequent statement may use a sequential scan on a well-filled table, with either a custom or a generic plan.
 func TestPlans(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -83,9 +82,8 @@ func TestPlans(t *testing.T) {
 	}
 }
 
-// A channel with few batch events finds them by their own index, however many events other
-// channels have. The primary key would also give the right order, but its index leads
-// through the whole log.
+// Queries for a quiet channel's batch events (those that list message IDs) must use the index events_batches, however
+// many events other channels have. The primary key would give the same order, but would scan the whole log.
 func TestPlansOfBatches(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

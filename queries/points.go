@@ -117,8 +117,9 @@ select leat_core.outcome_at(p, $3)
 from leat_core.find_start($1) s
 join leat.points p on p.channel_id = s.channel_id and p.name = $2`
 
-// PointOutcome returns what a point has done with the message at an offset: committed, parked or skipped. It is pending
-// until the point has passed its messages up to that offset, in the partition of that message.
+// PointOutcome returns what a replication point has done with the message at an offset: committed, parked (set aside)
+// or skipped. The outcome is pending until the point has finished all of its messages up to that offset in the
+// message's partition.
 func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset eventstore.Offset) (string, error) {
 	missing := eventstore.NewError(eventstore.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
 	if checkText("stream", stream) != nil || checkText("point", name) != nil {
@@ -165,7 +166,8 @@ func scanDeclaredPoint(row pgx.CollectableRow) (s spec.PointSettings, err error)
 	return s.WithPolicy(policy.MaxAttempts, policy.ParkIn, policy.retry()), err
 }
 
-// failurePolicy is the result of leat_core.failure_policy.
+// failurePolicy is a replication point's policy for failed messages: how to retry them, and where to set them aside
+// afterwards. It is decoded from leat_core.failure_policy.
 type failurePolicy struct {
 	MaxAttempts int
 	ParkIn      string

@@ -18,7 +18,7 @@ type Projection struct {
 	State          string // live, building or retired
 	Stopped        bool
 	Position       eventstore.Position // last position of the log that it includes
-	Settled        eventstore.Position // last position of the log that it could include
+	Settled        eventstore.Position // position up to which the log is final, and so available to the projection
 	MovedAt        time.Time
 	Lag            time.Duration // age of the first event that it does not include
 	FailedPosition *eventstore.Position

@@ -36,7 +36,7 @@ type Queries struct {
 	effects atomic.Pointer[effects]
 
 	replica *eventstore.Replica // nil: there is none
-	standby *Queries            // Queries that read the replica; nil if there is none, or if these are the replica's
+	standby *Queries            // the instance that queries the replica; nil without a replica, and in that instance
 
 	// DeadLetterGroups first samples groupLook queue rows, and then reads as many as it can within groupTime.
 	groupLook int
@@ -59,8 +59,9 @@ select set_config('lock_timeout', $1, true)`
 const lockViewsSQL = `-- queries.lockViews
 lock table leat.views_alive, leat.queue_runs in access share mode`
 
-// Queue tables are sometimes empty and sometimes full, so the plan must not depend on their
-// size. A query may use only one processor.
+// plansSQL sets the planner options for the transaction. It forces index scans, because queue tables swing between
+// empty and full, so plans must not depend on their size. It also disables JIT, and parallel workers so that a query
+// uses only one CPU.
 const plansSQL = `-- queries.plans
 select set_config('enable_seqscan', 'off', true),
        set_config('enable_bitmapscan', 'off', true),

@@ -48,7 +48,7 @@ func TestChannels(t *testing.T) {
 	}
 }
 
-// Pages of channels follow each other in each order, and tell the numbers of all channels.
+// Channel listings paginate correctly in every sort order, and each page reports totals across all pages.
 func TestChannelPages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -162,8 +162,7 @@ func TestMessagesByState(t *testing.T) {
 	require.Equal(t, []eventstore.MessageID{published[0], published[2]}, ids(some))
 }
 
-// G8: if messages change their state between two pages, the pages still have each other
-// message exactly once.
+// G8: when some messages change state between page requests, every unchanged message still appears exactly once.
 func TestPagesAreStable(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -18,7 +18,7 @@ const (
 	reconcileWindows     = 16        // search statements per page
 	reconcileMessages    = 30_000    // messages checked per page; the last search statement may exceed this
 	reconcileDifferences = 10_000    // differences per page; the last batch may add more
-	reconcileWork        = 1_000_000 // messages visited per page while following effects
+	reconcileWork        = 1_000_000 // messages visited per page while traversing descendants
 )
 
 // ReconcileFilter selects the messages to check, and says what is expected of them.
@@ -27,7 +27,7 @@ type ReconcileFilter struct {
 	From, To       eventstore.Position // inclusive range of log positions at which the messages entered Source
 	Since, Until   time.Time           // when the messages entered Source: Since inclusive, Until exclusive
 	Match          *spec.Match         // selects among the messages of Source; nil selects all
-	Within         *time.Duration      // deadline for a message's effect, after which it is missing or late; nil: none
+	Within         *time.Duration      // time allowed for a message to cause one in Target; nil: no deadline
 	AtLeastOne     bool                // do not report messages with more than one effect
 	Via            []string            // the intermediate channels to follow between Source and Target; nil follows all
 	Cursor         string              // Next of the previous page
@@ -35,8 +35,9 @@ type ReconcileFilter struct {
 	MayRead func(channel string) bool
 }
 
-// Reconciliation is a page of the comparison of two channels. Each of its Messages is matched, in one of the three lists, or
-// counted in Apart.
+// Reconciliation is one page of results from checking that each message in a source channel caused one in a target
+// channel. Every checked message is counted in Matched, listed in Missing, Repeated or Late, or counted as exempt in
+// Apart.
 type Reconciliation struct {
 	Messages, Matched       int64
 	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
@@ -50,13 +51,13 @@ type Reconciliation struct {
 	Next     string              // cursor of the next page; "" on the last one
 }
 
-// ReconciledMessage is a message that has not had exactly one effect in time.
+// ReconciledMessage is a source message that did not cause exactly one message in the target channel in time.
 type ReconciledMessage struct {
 	ID      eventstore.MessageID
 	At      time.Time
 	State   State
 	Effects []eventstore.MessageID // the first 10 messages that it caused in the target channel
-	Took    time.Duration          // time until the first effect
+	Took    time.Duration          // time until it caused its first message in the target channel
 }
 
 // ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
@@ -67,8 +68,9 @@ type ReconciledApart struct {
 	Messages int64
 }
 
-// Reconcile returns a page of the check that each message of one channel has caused exactly one message in another.
-// docs/guides/reconcile.md and the CLI help have the rules. All pages judge the log as it was at the first one.
+// Reconcile checks that each message in one channel has caused exactly one message in another, and returns a page of
+// results. All pages evaluate the log as of the first page's request. See docs/guides/reconcile.md or the CLI help for
+// the rules.
 func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconciliation, err error) {
 	selects, err := f.check()
 	if err != nil {
@@ -158,7 +160,8 @@ func (q *Queries) requireChannels(ctx context.Context, names []string) (err erro
 	return err
 }
 
-// beginsAtDrop reports whether the period to check starts at low only because retention has dropped the earlier events.
+// beginsAtDrop reports whether retention has cut off the start of the period to reconcile, by dropping the events
+// before its first position, low.
 func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventstore.Position) (bool, error) {
 	if f.From > 0 || low <= 1 {
 		return false, nil
@@ -167,7 +170,7 @@ func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventst
 	if err != nil {
 		return false, err
 	}
-	if first == low { // the period starts at the oldest retained event; lower positions may be unused or be IDs of copies
+	if first == low { // no retained event precedes the period, so report whether retention has dropped any
 		return begin > 1, nil
 	}
 	if err = s.checkRetained(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
@@ -176,7 +179,8 @@ func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventst
 	return false, err
 }
 
-// firstEvent returns where a source begins, and the position of its first event, or end if none comes before that.
+// firstEvent returns the lowest position that the log or archive covers, and the position of its first actual event.
+// The latter is capped at the end argument.
 func firstEvent(ctx context.Context, s source, end eventstore.Position) (begin, first eventstore.Position, err error) {
 	live, _ := s.(liveLog)
 	switch s := s.(type) {

@@ -12,7 +12,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// horizon is the end of the archive. Its time is that of the last events, because the archive cannot tell what came later.
+// horizon returns the cutoff for reconciling from an archive, which is the archive's end. The time of the last archived
+// events stands in for the current time, because the archive cannot tell what happened later.
 func (a *archivedLog) horizon() (horizon, error) {
 	end, at, err := a.archive.End()
 	return horizon{Judged: end, Seen: a.end, Now: at.UnixMicro()}, err
@@ -89,7 +90,8 @@ func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*
 	})
 }
 
-// channelOf prefers the catalog, which knows what has become of the channel after the archive.
+// channelOf returns an archived message's channel. It prefers the database's catalog, if available, because the channel
+// may have changed or been deleted since the events were archived.
 func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channelLife, error) {
 	found, err := a.archive.Channel(m.channelName, m.position)
 	if c := a.channels[found]; c != nil || err != nil {

@@ -72,7 +72,7 @@ func BenchmarkReconcile(b *testing.B) {
 	}
 }
 
-// cpuTimes returns what this process has used, and the sessions of its database.
+// cpuTimes returns the CPU time used by this process and by the PostgreSQL backends of the test database.
 func (b books) cpuTimes() (ours, theirs time.Duration) {
 	b.t.Helper()
 	rows, _ := b.pool.Query(b.t.Context(), `select pid from pg_stat_activity where datname = current_database() and backend_type = 'client backend'`)

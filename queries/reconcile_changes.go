@@ -10,7 +10,8 @@ import (
 // These statements find the events of many messages at once, and read each event only once. They use the same two
 // indexes as the history query for a single message.
 
-// changeColumns are the columns of the events e that eachChange reads. The last one is for nearChangesSQL.
+// changeColumns is the select list for events that change message states, in the order that eachChange scans. The last
+// column is a placeholder, in which nearChangesSQL returns the positions of acks that it has merged into one row.
 const changeColumns = `
 select e.position,
        e.kind::text,
@@ -28,8 +29,9 @@ const isChangeSQL = `
       and e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.expired', 'message.dead_lettered',
           'message.recovered', 'message.redriven', 'message.routed')`
 
-// nearChangesSQL reads ranges of positions from the index events_batches. Many consumers ack each message alone. These acks
-// share a row, with their positions in its last column, because sending a row costs more than finding it.
+// nearChangesSQL reads the events that change message states within the given position ranges, using the index
+// events_batches. Single-message acks are common, and sending a row costs more than finding it, so they are combined
+// into one result row whose last column lists their positions.
 const nearChangesSQL = `-- queries.nearChanges
 with changes as materialized (
     select e.*, e.kind = 'message.acked' and cardinality(e.message_ids) = 1 as lone
@@ -48,8 +50,9 @@ select 0, 'message.acked', array_agg(e.message_ids[1]), null, null, array_agg(e.
 from changes e
 where e.lone`
 
-// lateChangesSQL uses the index events_late to find events that came long after the messages with IDs $4 to $5. If all
-// those messages are already finished ($6 is false), it searches only if the channel has republishes.
+// lateChangesSQL uses the index events_late to find events of the messages with IDs $4 to $5 that occurred long after
+// their publish. If all those messages are finished ($6 is false), only a republish can still affect them, so the
+// search is skipped unless the channel has one.
 const lateChangesSQL = `-- queries.lateChanges` + changeColumns + `
 from (
     select e.*
@@ -78,8 +81,8 @@ func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*ef
 	if c.id == 0 {
 		return nil
 	}
-	// Read the events close to the messages first. They finish most messages, which saves searching events_late for
-	// those.
+	// First read the events that closely follow the messages in the log. Most messages reach their final state there,
+	// and so need no lookup in the index events_late.
 	near := neighbours(nodes, nearPositions)
 	for _, p := range l.parts {
 		var lows, highs []int64

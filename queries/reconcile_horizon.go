@@ -10,14 +10,15 @@ import (
 	"leat/eventstore"
 )
 
-// horizon is the point in the log up to which a reconciliation evaluates events.
+// horizon is the cutoff in the log up to which a reconciliation evaluates events.
 //
-// The events up to Judged are settled, but their transactions may also have later positions, up to Seen. So a message
-// whose effect lies between the two counts as still in progress, even if its ack is before Judged.
+// No more events can appear up to position Judged, but the transactions that wrote them may also have written later
+// events, up to Seen. So a message that caused another between the two positions counts as still in progress, even if
+// its ack precedes Judged.
 type horizon struct {
 	Judged eventstore.Position `json:"j"`
 	Seen   eventstore.Position `json:"s"`
-	Now    int64               `json:"n"` // the time at Judged, in Unix microseconds
+	Now    int64               `json:"n"` // time of the cutoff position, Judged, in Unix microseconds
 	Behind string              `json:"b,omitempty"`
 }
 
@@ -91,7 +92,8 @@ const firstEventsSQL = `-- queries.firstEvents
 select count(*), coalesce(max(e.position), 0)
 from (select e.position from leat.events e where e.position between $1 and $2 order by e.position limit $3) e`
 
-// endOfEvents returns where the first n events of a range end, or the end of the range if it has no more.
+// endOfEvents returns the upper bound that limits a range of log positions to its first n events. If the range has at
+// most n events, that is its own end.
 func (q *Queries) endOfEvents(ctx context.Context, r reach, n int) (eventstore.Position, error) {
 	if r.high-r.low < eventstore.Position(n) {
 		return r.high, nil

@@ -17,7 +17,7 @@ import (
 type logPart struct {
 	reach
 	late        []eventstore.ChannelID // the channels that have entries in events_late; nil: any
-	republishes bool                   // the part may contain republish events
+	republishes bool                   // this range of the log may contain republish events
 }
 
 const logPartsSQL = `-- queries.logParts
@@ -40,8 +40,8 @@ type liveEffectLog struct {
 	judged     eventstore.Position
 	parts      []logPart
 	generation int
-	indexed    eventstore.Position                             // leat.message_causes covers the effects up to here
-	recent     map[eventstore.MessageID][]eventstore.MessageID // effects not yet in leat.message_causes, keyed by their cause
+	indexed    eventstore.Position                             // log position up to which leat.message_causes is complete
+	recent     map[eventstore.MessageID][]eventstore.MessageID // message ID to the messages it caused that are not yet in leat.message_causes
 	channels   map[eventstore.ChannelID]*channelLife
 }
 
@@ -65,7 +65,8 @@ from leat.events e
 where e.position between $1 and $2 and e.kind = 'message.published' and e.data ? 'causedBy'`
 
 func (l *liveEffectLog) readRecent(ctx context.Context, r reach) error {
-	// The "causes" projection may lag more now than when the first page was read: on a replica, or after a rebuild.
+	// Fail rather than scan too many events that the "causes" projection has not indexed. On a replica, or after a
+	// rebuild, it may lag further behind than when the first page was read.
 	if end, err := l.q.endOfEvents(ctx, r, 2*unindexedEvents); err != nil || end < r.high {
 		if err == nil {
 			err = indexChanged()
@@ -110,8 +111,8 @@ func (l *liveEffectLog) unchanged(ctx context.Context) error {
 	return l.q.checkRetained(ctx, l.low)
 }
 
-// each scans the rows of a statement into the same targets. PostgreSQL plans it for its parameters, so that it opens only the
-// partitions in question.
+// each runs a query, scans each row into targets, and calls visit after each. It forces a custom plan, so that
+// PostgreSQL opens only the log partitions that the parameters select.
 func (l *liveEffectLog) each(ctx context.Context, targets []any, visit func(), sql string, args ...any) error {
 	settings := &pgx.Batch{}
 	settings.Queue(customPlanSQL)
@@ -247,8 +248,9 @@ from (
 // denseClaims is the number of index entries whose scan costs as much as one index lookup.
 const denseClaims = 8
 
-// indexedClaims looks up the messages' effects in leat.message_causes. It first tries a range scan, which is faster
-// unless most of the range concerns other messages.
+// indexedClaims finds the messages caused by the given ones in leat.message_causes, and returns them as cause-effect
+// pairs. If the IDs are close together, it first tries a range scan, which beats individual lookups unless most rows in
+// the range belong to other messages.
 func (l *liveEffectLog) indexedClaims(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []claim, err error) {
 	var causes, effects idList
 	read := func(sql string, args ...any) error {

@@ -12,14 +12,15 @@ import (
 // tell whether the message is ready, delayed or in flight.
 const waiting State = "waiting"
 
-// listedEffects is how many effects of a message are kept.
+// listedEffects is the maximum number of resulting target-channel messages recorded for each message.
 const listedEffects = 10
 
-// nearPositions is the numeric value of the SQL constant named near.
+// nearPositions is the distance in log positions from a message's ID beyond which its events are looked up in the index
+// events_late. It must equal the string constant "near", which the SQL queries use.
 const nearPositions = 16384
 
-// effectNode is a message of the source, or one on the way to the target. After effectWalk.sumUp, its last four fields also
-// cover its descendants.
+// effectNode is a message in a reconciliation's graph: one in the source channel, or a descendant on the way to the
+// target channel. Once effectWalk.sumUp has run, the last four fields include the results of its descendants.
 type effectNode struct {
 	id        eventstore.MessageID
 	channel   *channelLife
@@ -29,15 +30,15 @@ type effectNode struct {
 	lost      bool                // a full queue has evicted it
 	died      bool                // it left its queue as a dead letter, without a user's action
 	byHand    bool                // a user has redriven or corrected it
-	unsettled bool                // the message has a copy or effect after the reconciliation's cutoff
+	unsettled bool                // the message was copied, or caused another, after the reconciliation's cutoff
 
 	cut     bool       // not all descendants were followed
 	effects []effectOf // the first messages that it caused in the target channel, by ID
-	open    excuse     // strongest reason for having no effect yet, among descendants still in progress
-	stopped excuse     // strongest reason for having no effect, among descendants that have stopped
+	open    excuse     // strongest reason why descendants still in progress have not reached the target
+	stopped excuse     // strongest reason why descendants that have stopped never reached the target
 }
 
-// effectOf is an effect that was found in the target channel.
+// effectOf identifies a message in the target channel that a source message caused, directly or indirectly.
 type effectOf struct {
 	id eventstore.MessageID
 	at int64 // Unix microseconds
@@ -54,7 +55,8 @@ func effectNodeOf(m *arrival, c *channelLife) effectNode {
 	return n
 }
 
-// change is an event about messages that are in a channel.
+// change summarizes an event that affects existing messages of a channel, such as an ack, a purge or the creation of
+// copies.
 type change struct {
 	position eventstore.Position
 	kind     eventstore.Kind
@@ -112,8 +114,8 @@ func (n *effectNode) apply(c *change, judged eventstore.Position) {
 	}
 }
 
-// An excuse is a legitimate reason why a message has no effect, so that it is not reported as missing. The highest rank
-// wins.
+// An excuse is a legitimate reason why a message has caused nothing in the target channel, such as having expired. It
+// keeps the message from being reported as missing. If several apply, the highest rank wins.
 type excuse struct {
 	rank    excuseRank
 	channel string
@@ -139,7 +141,8 @@ func stronger(a, b excuse) excuse {
 	return b
 }
 
-// ownRank ranks the message's own excuse for having no effect. A message that was acked, discarded or evicted has none.
+// ownRank returns the reason that the message's own state gives for having caused nothing in the target channel:
+// cancelled, dead, expired or still in progress. Being acked, discarded or evicted is not a valid reason.
 func (n *effectNode) ownRank() excuseRank {
 	switch {
 	case n.state == Deleted, n.state == Purged && !n.lost && !n.died:
@@ -155,8 +158,8 @@ func (n *effectNode) ownRank() excuseRank {
 	}
 }
 
-// finish records the message's own reasons for having no effect, once all its events are applied. They reveal nothing
-// about a channel that is hidden from the caller.
+// finish runs once all of a message's events are applied. It records whether the message's own state explains why it
+// has caused nothing in the target channel. If the caller may not see its channel, the reason is reported as undecided.
 func (n *effectNode) finish(hidden bool) {
 	if n.channel.deleted && (n.state == waiting || n.state == Dead || n.state == Streamed) {
 		n.state = Deleted
@@ -168,7 +171,7 @@ func (n *effectNode) finish(hidden bool) {
 		return excuse{rank, n.channel.name}
 	}
 	switch rank := n.ownRank(); {
-	case n.unsettled: // a copy or effect exists after the cutoff: in progress, even past the deadline
+	case n.unsettled: // it has a descendant after the cutoff, so it counts as in progress even if overdue
 		n.stopped = here(underWay)
 	case rank == underWay:
 		n.open = here(rank)
@@ -184,7 +187,8 @@ func (n *effectNode) inherit(child *effectNode) {
 	}
 }
 
-// addEffect counts an effect once, however many paths lead to it.
+// addEffect records a message that this one caused in the target channel. It is counted once, however many paths lead
+// to it.
 func (n *effectNode) addEffect(e effectOf) {
 	i, known := slices.BinarySearchFunc(n.effects, e, func(a, b effectOf) int { return cmp.Compare(a.id, b.id) })
 	if !known && i < listedEffects {
@@ -192,7 +196,8 @@ func (n *effectNode) addEffect(e effectOf) {
 	}
 }
 
-// excuse returns why a source message may lack an effect. Once it is overdue, still being in progress no longer counts.
+// excuse returns the reason, if any, why a source message need not have caused a message in the target channel. Still
+// being in progress is a valid reason only until the message is overdue.
 func (n *effectNode) excuse(overdue bool) excuse {
 	switch rank := n.ownRank(); {
 	case rank != noExcuse && rank != underWay && n.state != Redriven && !n.unsettled:

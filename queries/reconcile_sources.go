@@ -9,20 +9,23 @@ import (
 	"leat/eventstore"
 )
 
-// effectLog reads for a reconciliation, from a range of the log or of an archive. It only selects events, so the rules are
-// the same for both. An event is valid until visit returns, and may lack the fields that no rule needs.
+// effectLog supplies the events that a reconciliation needs, from either the live log or an archive. It does not
+// interpret them, so both share the same reconciliation logic. An event is valid only until the visit callback returns,
+// and may omit fields that reconciliation does not use.
 type effectLog interface {
-	// arrivals visits, in order, the events that publish or copy messages to the channels of some names. It reads a window at
-	// the beginning of a range, and returns where that ends. With content, the events have their keys and headers.
+	// arrivals visits, in order, the events that publish or copy messages to the named channels. It reads only a
+	// bounded prefix of the range, and returns the last position covered. If content is set, the events include routing
+	// keys and headers.
 	arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (last eventstore.Position, err error)
 	// arrivalsAt visits the publish and copy events at the given sorted positions.
 	arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error
 	// causes returns up to limit cause-effect pairs whose cause is one of the sorted ids.
 	causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error)
-	// changes visits the events that end, revive or copy some messages of a channel, in any order, and perhaps twice. The
-	// messages are in order. It may leave out what follows the end of a message, except for republishes.
+	// changes visits the events that remove, dead-letter, recover or copy the given messages of a channel, which must
+	// be sorted by ID. Events may come in any order, and twice. Those after a message's final event may be omitted,
+	// except republishes.
 	changes(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error
-	// channelOf returns the channel of a message, and the same pointer for each of its messages.
+	// channelOf returns a message's channel. All messages of one channel get the same pointer.
 	channelOf(ctx context.Context, m *arrival) (*channelLife, error)
 	// unchanged returns an error if events or cause-effect pairs may have been removed while they were read.
 	unchanged(ctx context.Context) error
@@ -78,7 +81,8 @@ func push[T any](list []T, item T) []T {
 	return append(list, item)
 }
 
-// effectTiers divides a range among the archive and the log. judged is the position as of which channels count as deleted.
+// effectTiers splits a range of positions between the archive and the live log, and returns a reader for each part. A
+// channel counts as deleted only if it was deleted by the cutoff position, judged.
 func effectTiers(ctx context.Context, s source, r reach, judged eventstore.Position) (tiers []effectTier, err error) {
 	live, _ := s.(liveLog)
 	switch s := s.(type) {
@@ -108,7 +112,7 @@ func (r *reconciler) tierAt(p eventstore.Position) effectTier {
 	return r.tiers[len(r.tiers)-1]
 }
 
-// eachArrivalAt visits the arrival events at some positions, each once.
+// eachArrivalAt visits the publish and copy events at the given log positions, each once.
 func (r *reconciler) eachArrivalAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error {
 	slices.Sort(positions)
 	for positions = slices.Compact(positions); len(positions) > 0; {
@@ -124,10 +128,10 @@ func (r *reconciler) eachArrivalAt(ctx context.Context, positions []eventstore.P
 	return nil
 }
 
-// readSources returns the next selected messages of the source in order, and the last position that it has searched.
+// readSources returns the source channel's next matching messages in order, and the last log position searched.
 //
-// Effects mostly follow their causes closely. So unless a filter makes most of them irrelevant, it also keeps the messages of the
-// target that it passes, which spares looking each of them up.
+// The messages that they caused in the target channel usually follow closely in the log, so the same scan caches the
+// target's messages to avoid individual lookups. It skips this if a filter would make most of them irrelevant.
 func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last eventstore.Position, err error) {
 	c := &r.cursor
 	last = c.Next - 1
@@ -157,8 +161,8 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 	return messages, last, nil
 }
 
-// appendEffect appends an event's message if it counts as an effect of its causes. A correction does not: it repeats
-// the causes of its dead letter, and is reached only through that message.
+// appendEffect appends the message of a publish event, unless it is a correction (an edited replacement for a dead
+// letter). A correction repeats its dead letter's causes, but must be reached only through that dead letter.
 func appendEffect(list []arrival, e *Event) []arrival {
 	if e.Kind == eventstore.MessagePublished {
 		eachArrival(e, func(m arrival, _ eventstore.Position, _ string) {
@@ -170,7 +174,8 @@ func appendEffect(list []arrival, e *Event) []arrival {
 	return list
 }
 
-// selectFrom appends the selected messages of an event. If there is a filter, it leaves the copies to selectCopies.
+// selectFrom appends an event's messages that match the filter. Filtering a routed copy needs its original's headers,
+// so if there is a filter, copies are collected in the map for selectCopies to evaluate later.
 func (r *reconciler) selectFrom(e *Event, messages []arrival, copies map[eventstore.Position][]filteredCopy) []arrival {
 	var own []byte // the headers that the copies of this event add
 	if e.Kind == eventstore.MessageCopied {

@@ -50,7 +50,7 @@ func (b books) take(queue string) (last eventstore.MessageID) {
 	return last
 }
 
-// end settles a message with ack, or an action of nack.
+// end acks a message if how is "ack", and otherwise nacks it with that action.
 func (b books) end(queue string, id eventstore.MessageID, how string) eventstore.MessageID {
 	b.t.Helper()
 	if b.take(queue); how == "ack" {
@@ -118,7 +118,8 @@ func (b books) of(order eventstore.MessageID, f queries.ReconcileFilter) string 
 	return ""
 }
 
-// orderStories says what becomes of an order. pause lets so much time pass that the later events are in another partition.
+// orderStories lists scenarios for an order message, each with its expected reconciliation result. A scenario calls
+// pause to put its remaining events in a new log partition.
 var orderStories = []struct {
 	name, want string
 	tell       func(b books, order eventstore.MessageID, pause func())
@@ -244,8 +245,8 @@ func TestReconcile(t *testing.T) {
 			leat_core.declare_channel('shop', 'exchange', 'topic', '{}', 'test');
 		select leat.declare_link('to-invoices', 'invoices'), leat.declare_link('shop', 'eu', 'topic', 'eu.#')`)
 
-	// The first checks run before the "causes" projection is built. The full test also repeats each scenario without
-	// the pause that starts a new log partition.
+	// These first checks run before the "causes" projection is built. In round 0, each scenario starts a new log
+	// partition between its steps. The full test adds a round that does not.
 	orders, partitions := map[string]eventstore.MessageID{}, 0
 	for round := range storyRounds() {
 		for _, s := range orderStories {
@@ -412,7 +413,8 @@ func (b books) checkBadRequests() {
 	}
 }
 
-// The result says that retention has cut the period, also if the first position of the log has no event.
+// A reconciliation reports that retention has dropped the start of the requested period, even if the log's first
+// retained position has no event.
 func TestReconcileAfterRetention(t *testing.T) {
 	t.Parallel()
 	b := books{bench: setupOn(t, dbtest.NewYoung(t))}

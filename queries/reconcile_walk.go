@@ -8,7 +8,7 @@ import (
 	"leat/eventstore"
 )
 
-// Limits of an effectWalk.
+// Limits on one traversal of message descendants during a reconciliation.
 const (
 	walkBatch = 1 << 15 // source messages per walk
 	walkDepth = 1000    // maximum number of generations
@@ -17,8 +17,8 @@ const (
 // walkSize limits the messages and edges in one walk. Tests lower it.
 var walkSize = 100_000
 
-// effectWalk follows a batch of messages to the target, one generation at a time, through their copies, corrections and
-// effects. It stops at messages in the target channel.
+// effectWalk traverses the descendants of a batch of messages (their copies, their corrections and the messages they
+// caused), one generation at a time. It stops at messages in the target channel.
 type effectWalk struct {
 	*reconciler
 	sources []effectNode                         // the batch's source messages, in order
@@ -64,7 +64,8 @@ func (w *effectWalk) add(n *effectNode) { w.nodes[n.id], w.next = n, append(w.ne
 // room is how many more messages or edges the walk may hold.
 func (w *effectWalk) room() int { return max(0, walkSize-len(w.edges)) }
 
-// expand finds the state and the children of a generation.
+// expand processes one level of the traversal: it loads the messages' states, and adds their copies, their corrections
+// and the messages they caused.
 func (w *effectWalk) expand(ctx context.Context, generation []*effectNode) error {
 	slices.SortFunc(generation, func(a, b *effectNode) int { return cmp.Compare(a.id, b.id) })
 	made, err := w.readChanges(ctx, generation)
@@ -122,7 +123,8 @@ func eachNamed(e *Event, nodes []*effectNode, visit func(*effectNode)) {
 	}
 }
 
-// addCopies adds the copies and corrections at some positions to their parents.
+// addCopies reads the copies and corrections created at the given log positions, and links each to its parent message
+// in the graph.
 func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Position) error {
 	var found []arrival
 	err := w.eachArrivalAt(ctx, positions, false, func(e *Event) {
@@ -141,7 +143,7 @@ func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Posit
 	return err
 }
 
-// addEffects adds the messages that name one of a generation as a cause.
+// addEffects adds to the graph every message that lists one of the given messages as its cause.
 func (w *effectWalk) addEffects(ctx context.Context, generation []*effectNode) error {
 	claims, err := w.readClaims(ctx, generation)
 	if err == nil {
@@ -162,8 +164,8 @@ func (w *effectWalk) addEffects(ctx context.Context, generation []*effectNode) e
 	return err
 }
 
-// linkClaims attaches the given effects to their causes, and returns the unmatched cause-effect pairs. Both lists are
-// sorted by effect.
+// linkClaims adds an edge to the graph for each claim (a pair of a cause and the message it caused) whose caused
+// message is in effects, and returns the remaining claims. Both slices must be sorted by the caused message's ID.
 func (w *effectWalk) linkClaims(ctx context.Context, claims []claim, effects []arrival) (others []claim, err error) {
 	others = claims[:0]
 	for _, c := range claims {
@@ -221,8 +223,9 @@ func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) e
 	return nil
 }
 
-// sumUp passes what is known of each message on to its ancestors. A child has a greater id than its parents, so it is complete
-// before it is passed on.
+// sumUp propagates each message's results up to its ancestors: the target messages it caused, or the reasons why it
+// caused none. It works in descending ID order, so a child, whose ID is higher than its parents', is complete before
+// they inherit from it.
 func (w *effectWalk) sumUp() {
 	hidden := map[*channelLife]bool{}
 	for _, n := range w.nodes {

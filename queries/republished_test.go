@@ -10,9 +10,8 @@ import (
 	"leat/queries"
 )
 
-// G6: a message can be published again long after it was settled. Its history then has this
-// event, and its lineage has the copy, also in pages. The history of the original message
-// does not change.
+// G6: a message can be republished long after it was settled. Its history then includes the republish event, and its
+// lineage the new copy, even when read in pages. The rest of its history is unchanged.
 func TestG6Republished(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -8,15 +8,16 @@ import (
 	"leat/eventstore"
 )
 
-// Finds the first restore that may have undone the event before a position.
+// restoreAcrossSQL finds the first log.restored event whose database restore may have lost the event just before
+// position $1.
 const restoreAcrossSQL = `-- queries.restoreAcross
 select coalesce(min(e.position), 0)
 from leat_core.log_notes('log.restored', $1::bigint - 1) e
 where (select h.restored from leat.home h) >= $1
   and (e.data ->> 'lastPosition')::bigint < $1 - 1`
 
-// findRestore looks for a log.restored event that a follower must get although its filter excludes it, because
-// the follower has read past the last event that survived.
+// findRestore checks whether a reader that tails the log has read events that a database restore has since lost. If so,
+// it saves the log.restored event, so that the reader gets it even though its filter excludes it.
 func (r *LogReader) findRestore(ctx context.Context) error {
 	if f := &r.filter; !f.Follow || f.Backwards || (!f.selective() && f.MessageID == 0) {
 		return nil
@@ -34,7 +35,8 @@ func (r *LogReader) findRestore(ctx context.Context) error {
 	return err
 }
 
-// tellRestore visits the event that findRestore has found, if it lies before next.
+// tellRestore passes the pending database restore event, if any, to visit once, provided that it precedes the given
+// position.
 func (r *LogReader) tellRestore(next eventstore.Position, visit func(*Event)) {
 	if r.restore != nil && r.restore.Position < next {
 		visit(r.restore)

@@ -66,12 +66,12 @@ cross join lateral jsonb_populate_record(null::leat.channels,
 left join leat.channels d on d.id = c.dead_letter_to
 order by s.n`
 
-// channelStates decodes the channel before and after each event that has one. The defaults stand in for a
-// missing previous state.
+// channelStates returns two entries for each event that stores a channel's settings: the channel before the event, and
+// after it. If there is no previous state, the default settings are used.
 func (q *Queries) channelStates(ctx context.Context, events []catalogEvent) ([]Channel, error) {
 	var states []string
 	for _, e := range events {
-		if e.hasChannelState() { // default to FIFO, the only mode whose circuit settings do not decode as zero
+		if e.hasChannelState() { // no previous state: assume FIFO, as other modes zero the circuit breaker defaults
 			states = append(states, cmp.Or(string(e.before.data), `{"mode": "fifo"}`), string(e.after.data))
 		}
 	}
@@ -88,7 +88,8 @@ func (e *catalogEvent) channelChanges(before, after *Channel) []spec.SettingChan
 	return spec.SettingsOf(from).Until(spec.SettingsOf(to))
 }
 
-// catalogPayload has the keys of catalog events, except those of channels. Untagged keys are the field names.
+// catalogPayload holds the JSON data of any catalog event other than a channel event. Fields without a tag use their
+// name as the JSON key.
 type catalogPayload struct {
 	Relay, Mirror, Schedule, User, Token string
 	Source, Target, Match, Table, Key    string
@@ -109,7 +110,7 @@ type catalogPayload struct {
 	ExpiresAt   *time.Time `json:"expires_at"`
 }
 
-// accessSettings are the settings of users and tokens, of which a configuration has only some.
+// accessSettings holds all settings of a user or token, including those that a configuration file cannot express.
 type accessSettings struct {
 	spec.UserSettings
 	Disabled    bool       `json:"disabled,omitempty"`

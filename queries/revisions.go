@@ -112,7 +112,8 @@ type catalogEvent struct {
 	after, before objectState
 }
 
-// objectState is the payload of a catalog event, with the values that only the database can resolve.
+// objectState is the state of a configured object, such as a channel or schedule: the data of its event, plus the
+// channel name and TTL, which only the database can resolve.
 type objectState struct {
 	channel string
 	data    json.RawMessage // nil: there is no such state, or it is unknown

@@ -10,8 +10,8 @@ import (
 	"leat/eventstore"
 )
 
-// A chain of causes counts as a runaway loop if it grows by this many effects within this time. A job that schedules
-// its own next run is slower.
+// A chain of messages, each caused by the previous one, counts as a runaway loop if it grows by runawaySteps messages
+// within runawayTime. A job that schedules its own next run stays below that rate.
 const (
 	runawaySteps = 100
 	runawayTime  = 5 * time.Minute
@@ -34,8 +34,9 @@ where f.generation = ` + causesGenerationSQL + `
 order by f.last_at desc
 limit 100`
 
-// Runaway returns a chain of causes that grows too fast, or nil. It examines the last effect between each pair of
-// channels, if that is at most ten minutes old.
+// Runaway returns a chain of messages, each caused by the previous one, that is growing too fast, or nil. For each pair
+// of channels, it starts from the latest message in one that was caused by a message in the other, if that is at most
+// ten minutes old.
 func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
 	latest, err := planned(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestEffectsSQL)
 	for ; len(latest) > 0 && chain == nil && err == nil; latest = latest[1:] {
@@ -44,7 +45,8 @@ func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
 	return chain, wrap(err, "look for chains of causes that run away")
 }
 
-// runawayAt follows the latest cause of each message.
+// runawayAt checks whether a message ends a runaway chain of messages causing further messages. It walks backwards,
+// following each message's most recent cause.
 func (q *Queries) runawayAt(ctx context.Context, id eventstore.MessageID) (*Runaway, error) {
 	chain := &Runaway{Last: id}
 	for end := (time.Time{}); ; chain.Steps++ {

@@ -49,7 +49,7 @@ func setupOn(t testing.TB, pool *pgxpool.Pool) bench {
 	return bench{t, pool, broker, q}
 }
 
-// running does the same as setup, but its broker also does periodic work.
+// running returns a test fixture whose broker runs its background tasks until the test ends.
 func running(t testing.TB) bench {
 	t.Helper()
 	b := setup(t)

@@ -26,11 +26,12 @@ type source interface {
 	checkHistory(ctx context.Context, b *beginning, events []Event) error
 	// content fills in the content of a message and the time of its origin, and returns the current time.
 	content(ctx context.Context, b *beginning, m *Message) (now time.Time, err error)
-	// excerpts returns one excerpt for each message, in their order.
+	// excerpts returns the headers and the start of the payload of each message, in the order given.
 	excerpts(ctx context.Context, list []beginning) ([]excerpt, error)
 	effects(ctx context.Context) (effects, error)
 
-	// familyEvents returns the events of messages, by message and position. Beyond limit, it may leave out those of a message.
+	// familyEvents returns the events of the given messages, sorted by message and position. If there are more than
+	// limit events, some messages' events may be omitted.
 	familyEvents(ctx context.Context, list []beginning, limit int) ([]familyEvent, error)
 	// copies returns the first copies that the given routing events made, sorted by event and ID, excluding the known
 	// IDs.

@@ -13,7 +13,7 @@ import (
 // How many events a page of a filtered log reads at most. If they come from disk, this
 // takes a tenth of a second.
 const (
-	windowEvents  = 50_000 // when scanning the whole log
+	windowEvents  = 50_000 // maximum events scanned per page when searching the whole log
 	windowBatches = 10_000 // when scanning only one channel's events that have lists of message IDs
 )
 
@@ -22,12 +22,11 @@ select s.last_value,
        coalesce((select b.first_position from leat.log_begin b), 1)
 from leat.position_seq s`
 
-// span returns the range of positions in which a filter's events lie. It needs a statement
-// of its own, before the events are read. It refuses a cursor, or a beginning, that the log
-// has not reached.
+// span returns the range of log positions in which a filter's events can lie. It must run as a separate statement
+// before the events are read. It rejects a cursor or start position beyond the end of the log.
 //
-// If open transactions hold the log back, the range ends at the settled position, and to is
-// where it will end.
+// If open transactions can still add events, the range stops short of them, and the second result is where it will end
+// once they finish.
 func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Position) (found reach, to eventstore.Position, err error) {
 	var low, high, drawn, begin eventstore.Position
 	if err = q.pool.QueryRow(ctx, endsSQL).Scan(&drawn, &begin); err != nil {
@@ -168,10 +167,10 @@ const narrowSQL = `-- queries.narrow
 select case when $3 then greatest($1, (select c.low from leat.closed_partitions c where c.low <= $2 order by c.high desc offset 7 limit 1)) else $1::bigint end,
        case when $3 then $2::bigint else least($2, (select c.high - 1 from leat.closed_partitions c where c.high > $1 order by c.high offset 7 limit 1)) end`
 
-// narrow returns the start of a position range, or its end, covering at most eight closed (no longer written) log
-// partitions. A query planned for that part opens no others.
+// narrow returns a prefix of a position range, or a suffix if end is set, that spans at most eight closed (no longer
+// written) log partitions. This limits how many partitions one query opens.
 func (q *Queries) narrow(ctx context.Context, all reach, end bool) (part reach, err error) {
-	if all.high-all.low < 8<<23 { // already smaller than 8 partitions, of at least 1<<23 positions each
+	if all.high-all.low < 8<<23 { // no query needed: 8 log partitions always span at least 8<<23 positions
 		return all, nil
 	}
 	err = q.pool.QueryRow(ctx, narrowSQL, all.low, all.high, end).Scan(&part.low, &part.high)

@@ -85,7 +85,8 @@ const minutesSQL = `
       and ($1::integer is null or m.channel_id = $1)
       and m.minute >= $2`
 
-// The minutes after the selected period form one extra interval, which is not returned.
+// totalStatisticsSQL sums the statistics per interval. Past queue depths are computed backwards from the current ones,
+// so the minutes after the selected period form one extra interval, which is not returned.
 const totalStatisticsSQL = `-- queries.totalStatistics
 with intervals as (
     select case when m.minute < $3 then date_bin($4::interval, m.minute, $2) else $3 end as begin,
@@ -231,7 +232,8 @@ func (s *summary) read(rows pgx.Rows) error {
 	return s.end()
 }
 
-// interval adds the interval of a minute to the list, unless it is the last already.
+// interval starts a new result row for the interval that contains the given minute, unless the last row already covers
+// that channel and interval.
 func (s *summary) interval(channel string, minute time.Time) error {
 	f := s.filter
 	since := minute.Sub(f.From)
@@ -372,7 +374,7 @@ func (q *Queries) Consumers(ctx context.Context, channel string, limit int) ([]A
 	return ranked[Activity](ctx, q, "list consumers", consumersSQL, channel, limit)
 }
 
-// Failing is a routing key whose messages failed, with one reason.
+// Failing counts the failures of one routing key's messages that share a reason.
 type Failing struct {
 	Channel         string
 	RoutingKey      string

@@ -17,8 +17,8 @@ type Status struct {
 	Now             time.Time           // by the server's clock
 	LastPosition    eventstore.Position // last value of the sequence that assigns log positions
 	SettledPosition eventstore.Position
-	SettledHolder   *eventstore.Holder  // the session with the oldest open append; nil if there is none
-	PartitionedTo   eventstore.Position // all positions below it have partitions
+	SettledHolder   *eventstore.Holder  // the oldest open transaction that may have written to the log; nil if there is none
+	PartitionedTo   eventstore.Position // log table partitions exist for all positions below this
 	Checkpoint      eventstore.Position // position from which a rebuild would start; 0 if there is none
 	CheckpointAt    *time.Time          // time of the checkpoint from which a rebuild would start; nil if there is none
 	ViewsAlive      bool
@@ -94,9 +94,9 @@ left join (
     limit 1
 ) k on true`
 
-// Sessions of other databases count too: some of them hold back the horizon of shared
-// catalogs, and operators want to see them. Without pg_read_all_stats, a role cannot see
-// the sessions of other roles.
+// horizonSQL finds the session with the oldest snapshot, which holds back vacuum. It includes sessions of other
+// databases, because those can hold back vacuum of the shared catalogs, and operators want to see them. Without
+// pg_read_all_stats, a role cannot see the sessions of other roles.
 const horizonSQL = `-- queries.horizon
 select h.pid,
        h.username,

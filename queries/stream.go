@@ -65,7 +65,8 @@ func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilte
 		if err := page.fill(ctx, conn.Conn(), s, f.Pattern, limit); err != nil || page.Next > s.next || s.next == s.end {
 			return err
 		}
-		// Retention has removed the message meanwhile, which is offset_gone, or the log lacks it.
+		// The read made no progress. Look the stream up again, to return offset_gone if retention has just removed the
+		// message. Otherwise the log lacks it, and the caller is told to retry.
 		if _, err := findStream(ctx, conn, name, eventstore.Start{Kind: eventstore.StartOffset, Offset: s.next, Epoch: s.epoch}); err != nil {
 			return err
 		}
@@ -111,7 +112,7 @@ func (p *StreamPage) take(messages []*eventstore.StreamMessage, pattern eventsto
 	}
 }
 
-// startKinds are the values of leat_core.find_start.
+// startKinds maps each StartKind to the kind argument of leat_core.find_start.
 var startKinds = map[eventstore.StartKind]string{
 	eventstore.StartLatest:   "latest",
 	eventstore.StartEarliest: "earliest",

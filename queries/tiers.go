@@ -26,7 +26,8 @@ func (q *Queries) fromHistory(ctx context.Context, ask func(*Queries) error) err
 	return q.fromTiers(ctx, q.fromLog, ask)
 }
 
-// fromPrimary is fromHistory without the replica.
+// fromPrimary runs a query callback against the primary database, never a replica, and adds the archive if necessary.
+// It may run the callback more than once.
 func (q *Queries) fromPrimary(ctx context.Context, ask func(*Queries) error) error {
 	return q.fromTiers(ctx, func(_ context.Context, ask func(*Queries) error) error { return ask(q) }, ask)
 }
@@ -67,8 +68,8 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 	})
 }
 
-// atBorder calls ask with the position where the log begins. If retention moves that meanwhile, ask has looked for some events
-// in the wrong tier, and is called again.
+// atBorder runs the callback with the current boundary between the archive and the live log. If retention moves the
+// boundary meanwhile, the callback may have looked for events on the wrong side, so it is run again.
 func (q *Queries) atBorder(ctx context.Context, ask func(*twoTiers) error) error {
 	var before, after eventstore.Position
 	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&before); err != nil {
@@ -125,7 +126,8 @@ type twoTiers struct {
 	beyond bool                // the attempt without the archive found that it needs the archive
 }
 
-// need returns an error if the archive is not at hand.
+// need checks that this attempt at the query can read the archive. If not, it records that the archive is needed and
+// returns errArchived.
 func (t *twoTiers) need() error {
 	if t.old != nil {
 		return nil
@@ -136,8 +138,9 @@ func (t *twoTiers) need() error {
 
 func (t *twoTiers) isOld(id eventstore.MessageID) bool { return eventstore.Position(id) < t.border }
 
-// inArchive reports whether the log may lack events of a message. Retention keeps all events of a message or forgets it, except
-// in streams.
+// inArchive reports whether some of a message's events may exist only in the archive. That applies to a message found
+// in the archive, and to an old stream message: only in streams can retention keep a message but drop some of its
+// events.
 func (t *twoTiers) inArchive(b *beginning) bool {
 	return b.archived || t.isOld(b.ID) && b.Offset != nil
 }
@@ -175,8 +178,8 @@ func (t *twoTiers) beginnings(ctx context.Context, ids []eventstore.MessageID) (
 	return append(list, more...), err
 }
 
-// effectIndex returns a lookup for the messages that others have caused. It consults the archive only for causes older
-// than the live log, because only those can have archived effects.
+// effectIndex returns a function that finds the messages caused by given messages. A message is always newer than its
+// cause, so the function consults the archive only for causes that predate the live log.
 func (t *twoTiers) effectIndex(ctx context.Context) (effectFinder, bool, error) {
 	recent, complete, err := t.liveLog.effectIndex(ctx)
 	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
@@ -344,8 +347,9 @@ where e.position between $1 and $2
 order by e.position desc
 limit $6`
 
-// orphansIn returns the last batches of copies in a piece whose origins have left the log, which findSQL misses, and
-// the position from which that list is complete.
+// orphansIn returns the newest copy events in a log range whose original messages have been dropped from the log, so
+// that the regular search (findSQL) misses them. It also returns the lowest position down to which the list is
+// complete.
 func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p piece) (orphans []Event, low eventstore.Position, err error) {
 	if p.indexed && f.DedupID != "" { // scan instead: the dedup ID left the index when the original was dropped
 		p.indexed = false

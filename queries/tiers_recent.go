@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/archive"
 )
 
-// recentLog is what the database knows of archived messages.
+// recentLog supplements archived messages with newer information from the live log, such as later events and erasures.
 type recentLog struct {
 	live   liveLog
 	border eventstore.Position
@@ -92,8 +92,8 @@ func (r *recentLog) place(ctx context.Context, b *beginning) (known bool, err er
 	return err == nil, err
 }
 
-// history returns an archived message's first events in the live log after a position. It scans from the message's ID,
-// because a history scan can start only at one of the message's own events.
+// history returns up to limit events of an archived message that are in the live log and follow the given position. A
+// history scan cannot start at an arbitrary position, so it starts at the message's ID and skips the earlier events.
 func (r *recentLog) history(ctx context.Context, b *beginning, after eventstore.Position, limit int) (events []Event, err error) {
 	if err := r.checkErased(b); err != nil {
 		return nil, err

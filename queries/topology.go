@@ -14,7 +14,8 @@ import (
 // edgesPerChannel limits a topology's edges, as a multiple of its channel limit.
 const edgesPerChannel = 4
 
-// TopologyFilter selects the channels from which a topology spreads, upstream and downstream.
+// TopologyFilter selects the starting channels of a topology graph, which then follows their links upstream and
+// downstream.
 type TopologyFilter struct {
 	Channels []eventstore.ChannelID // the channels that the graph may include; nil selects all
 	Search   string                 // part of the name, in any case; "" selects all

@@ -7,9 +7,10 @@ import (
 	"leat/eventstore/domain"
 )
 
-// explainGaps fills Gaps with the key's missing versions and their causes. Retention has removed the versions up to
-// trimmed. spent holds the key's (version, highest) pairs from leat.spent_versions, which describe versions lost to a
-// restore or an erasure.
+// explainGaps fills Gaps with the key's missing versions and the reason for each. The trimmed argument is the last
+// version that retention removed. The spent argument holds (version, highest) pairs from leat.spent_versions. If the
+// two differ, a database restore lost the range (version, highest]; if they are equal, everything up to that version
+// was erased.
 func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64) {
 	known := []domain.KeyGap{{From: 1, To: trimmed, Cause: domain.GapRetention}}
 	for _, row := range spent {
@@ -26,8 +27,8 @@ func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64) {
 	p.Gaps = p.gaps(f, known)
 }
 
-// gaps returns the versions that a page covers and that have no message. A version gets the cause of the first
-// range in known that has it. All others were erased.
+// gaps returns the version ranges within the page that have no message, each with its cause. The cause comes from the
+// first known gap that contains the version. Versions in no known gap are reported as erased.
 func (p *KeyPage) gaps(f KeyFilter, known []domain.KeyGap) (gaps []domain.KeyGap) {
 	low, high := max(f.From, 1), cmp.Or(p.Next, p.Version+1)-1
 	messages := slices.All(p.Messages)
@@ -43,7 +44,7 @@ func (p *KeyPage) gaps(f KeyFilter, known []domain.KeyGap) (gaps []domain.KeyGap
 	return gaps
 }
 
-// appendGaps divides the versions from low to high by their causes.
+// appendGaps appends the missing versions [low, high] to gaps, split into ranges by the reason they are missing.
 func appendGaps(gaps []domain.KeyGap, low, high int64, known []domain.KeyGap) []domain.KeyGap {
 	for low <= high {
 		gap := domain.KeyGap{From: low, To: high, Cause: domain.GapErasure}

@@ -17,8 +17,9 @@ type KeyFilter struct {
 	Backwards bool
 	Limit     int // 1 to MaxLimit; 0 is DefaultLimit
 
-	// Snapshot replaces From by the version of the application's snapshot, which is 0 if it has none. The page follows
-	// that version if the snapshot is valid, and otherwise begins with the oldest message.
+	// Snapshot is the version at which the application last saved a snapshot of the key's state, or 0 if it has none.
+	// If set, it overrides From: the page starts after that version if the snapshot is still valid, and otherwise at
+	// the oldest message.
 	Snapshot *int64
 	Basis    string // validity token from the KeyPage that the snapshot was built from
 }
@@ -29,7 +30,7 @@ type KeyPage struct {
 	First    int64 // the lowest version that retention has not removed
 	Messages []*eventstore.StreamMessage
 	Next     int64 // From of the next page; 0 on the last one
-	// Gaps has the versions without a message from the filter's From up to Next, in the order of Messages.
+	// Gaps lists the versions within this page's range that have no message, in the same order as Messages.
 	Gaps []domain.KeyGap
 
 	// Basis and SnapshotValid are set only if the filter has a Snapshot.
@@ -53,9 +54,10 @@ const keyRowSQL = `
            coalesce(sum(coalesce(octet_length(c.payload), 0) + pg_column_size(c.headers))
                over (page rows between unbounded preceding and 1 preceding), 0) as before`
 
-// keySQL reads a page of a routing key's messages. Erased messages leave gaps in the versions. Erasing a key's last
-// message moves its tombstone (an index row without a message) to that version. So in a trimmed stream, a tombstone at
-// any version may mean that retention has removed the key's first messages.
+// keySQL reads a page of a routing key's messages. Versions can be missing because of erasure or retention. Retention
+// leaves a tombstone (a row of leat.stream_keys without a message), but erasing the key's last message moves that
+// tombstone to the erased version. So in a trimmed stream, the query takes a tombstone at any version as a sign that
+// retention removed the key's first messages.
 const keySQL = `-- queries.Key
 with ends as materialized (
     select s.id,

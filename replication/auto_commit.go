@@ -55,7 +55,8 @@ func (p *Points) Flush(ctx context.Context, stream, point string) {
 	}
 }
 
-// flushOwn stores the automatic commits of a point's readers at this broker. It reports whether the only reader is among them.
+// flushOwn stores the pending auto-commits of a replication point's readers on this broker. It returns true if the
+// point has a single partition and is read here, so that no other broker can have commits to flush.
 func (p *Points) flushOwn(ctx context.Context, stream, point string) (alone bool) {
 	p.flush(ctx, func(m *membership) bool {
 		match := m.stream == stream && m.point == point
@@ -139,8 +140,9 @@ func (m *membership) stored(c *commit) {
 const waitsSQL = `-- replication.waits
 select case when w.is_called then w.last_value else 0 end from leat.point_waits w`
 
-// serveWaiters flushes all auto-commits whenever a client of another broker, or a SQL caller, waits for a point. It
-// polls, because a SQL caller cannot notify before its transaction ends. It idles once Run has stored all progress.
+// serveWaiters flushes all auto-commits whenever a client of another broker, or a SQL caller, waits for a replication
+// point to advance. It polls for such waiters, because a SQL caller's NOTIFY would not arrive until its transaction
+// ends. Polling stops once Run's periodic flush has stored all progress.
 func (p *Points) serveWaiters(ctx context.Context) {
 	var seen int64
 	for {

@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A member that asks late for a free partition gets it back from the member that stood in, which keeps its original
-// partitions.
+// If a member is slow to claim a free partition, another member takes it. When the slow member finally asks, it must
+// get that partition rather than one of the other member's original ones.
 func TestLateMemberGetsTheNewestLease(t *testing.T) {
 	t.Parallel()
 	const standIn, other, late = 1, 2, 3

@@ -23,7 +23,7 @@ const (
 	// flushWithin is the timeout of one flush attempt.
 	flushWithin = 10 * time.Second
 	gatherFor   = 10 * time.Millisecond // pause after a flush with several callers, because frequent flushes slow publishers down
-	gatherFirst = 2 * time.Millisecond  // batching delay for the first commit, if none arrived during gatherFor
+	gatherFirst = 2 * time.Millisecond  // how long the first commit after a quiet period waits for others to join its batch
 	flushAgain  = 20 * time.Millisecond // initial backoff after a failed flush; doubles up to flushRarely
 	flushRarely = time.Second
 	busyAgain   = 5 * time.Millisecond // initial backoff while another transaction locks the cursor; doubles up to busyRarely

@@ -203,7 +203,8 @@ func TestF26NoCommitOfWhatIsNotThere(t *testing.T) {
 	require.Equal(t, []eventstore.Offset{3}, l.positions("p"))
 }
 
-// An old snapshot keeps all versions of a cursor's row. A commit costs the same anyway.
+// Committing an offset must not get more expensive while a long-running transaction prevents PostgreSQL from removing
+// old versions of the cursor's row.
 func TestF40CommitsUnderHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
 	l := newLab(t)
 	l.publish(2000)
@@ -236,8 +237,7 @@ func TestF40CommitsUnderHeldHorizon(t *testing.T) { // not parallel: it counts w
 	require.Equal(t, []eventstore.Offset{2000}, l.positions("p"))
 }
 
-// A commit for a partition that the point does not have is refused with point_taken,
-// because the point exists.
+// A commit to a nonexistent partition of an existing point fails with point_taken, not point_not_found.
 func TestCommitOfNoPartition(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)

@@ -58,7 +58,7 @@ type row struct {
 	version     int64
 	causes      []eventstore.MessageID
 	origin      eventstore.MessageID // the original of a copy; 0 if the message is its own origin
-	copies      int                  // number of copies in a row of copies; -1 for a message
+	copies      int                  // number of routed copies that this log row holds; -1 if it holds a published message
 }
 
 // pass copies the row's content and gives it to the receiver.

@@ -68,7 +68,8 @@ func TestF28ReplacedCommits(t *testing.T) {
 	}
 }
 
-// F28: replaced commits are also detected without a WAL tail, and without a visible interruption.
+// F28: if delivered messages are lost and their offsets reused, the hub detects it even without a WAL tail or a dropped
+// connection.
 func TestF28ReplacedCommitsUnnoticed(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
@@ -96,7 +97,8 @@ func TestNothingReplaced(t *testing.T) {
 	}
 }
 
-// F28: an earlier copy replaces the server, and clients publish as many messages as before.
+// F28: lost commits are detected when the database is replaced by an older copy, even if new publishes bring the stream
+// back to its former length.
 func TestF28EarlierCopy_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})

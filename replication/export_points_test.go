@@ -87,7 +87,7 @@ func (m Member) Commit(ctx context.Context, lasts map[int]eventstore.Offset) err
 	return m.CommitAt(ctx, 0, lasts)
 }
 
-// CommitAt does the same as Commit, with an epoch.
+// CommitAt commits offsets for several partitions concurrently, expecting the given stream epoch.
 func (m Member) CommitAt(ctx context.Context, epoch eventstore.Position, lasts map[int]eventstore.Offset) error {
 	errs := make(chan error, len(lasts))
 	for p, last := range lasts {

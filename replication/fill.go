@@ -165,9 +165,9 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 	return nil
 }
 
-// erasedSQL returns the positions of the latest message.erased and stream.indexed events. Both operations are
-// serialized, so their events commit in order. Only active log partitions are searched, so closing a partition advances
-// the results as if it contained such events.
+// erasedSQL returns the positions of the latest message.erased and stream.indexed events, which invalidate cached
+// messages. Both operations are serialized, so a new event always raises the result. Closed log partitions are not
+// searched; to be safe, closing one raises the results as if it contained such events.
 const erasedSQL = `-- replication.erased
 select (select greatest(max(e.position), $1, leat_core.active_from() - 1) from leat_core.active_events() e
         where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data) and e.position > $1),
@@ -240,10 +240,10 @@ func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
 	return nil
 }
 
-// tell updates a ring buffer with the stream state that was queried in a generation. While the WAL tail is live, the
-// queried end is used only once, for the commits before the tail started. After that, a ring that lags for two polls
-// indicates a faulty tail, and is extended too. The ring counts as synced only if the log still has its last delivered
-// row.
+// tell updates a ring buffer with a stream state polled from the database. While the WAL tail is live, it is the tail
+// that advances the buffer's end offset. The polled end offset is then used only once, to cover commits from before the
+// tail started, or when the buffer lags for two polls in a row, which indicates a faulty tail. The buffer is marked as
+// synced for this hub generation only if the log still has the row it last delivered.
 func (h *Hub) tell(r *ring, s streamState, m mark, generation int, live bool) {
 	if err := s.gone(); err != nil {
 		r.fail(err)

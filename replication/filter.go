@@ -9,7 +9,8 @@ import (
 // filter reports whether a message is for a point. leat_core.selects does the same for readers in SQL.
 type filter func(m *eventstore.StreamMessage) bool
 
-// filterOf compiles the result of leat_core.checked_match. The filter is nil if the point takes all messages.
+// filterOf compiles a replication point's match rule, as validated by leat_core.checked_match, into a message filter.
+// It returns nil if the point accepts all messages.
 func filterOf(match *spec.Match) (filter, error) {
 	selects, err := matching.NewFilter(match)
 	if selects == nil {

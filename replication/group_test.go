@@ -99,8 +99,8 @@ func TestGroupShares(t *testing.T) {
 			for _, m := range members {
 				m.Leases() // the reader gives up the partitions that other members want
 			}
-			// A leaver may release its partitions between two queries. So the shares count only if
-			// they are complete, and the same before and after the check.
+			// A departing member may release its partitions between two queries. So trust the partition assignment only
+			// if every partition has an owner, and two successive reads agree.
 			after = l.shares()
 			if len(after) < partitions || !l.settled() || !maps.Equal(after, l.shares()) {
 				return false
@@ -267,7 +267,8 @@ func TestG7GroupSilence(t *testing.T) {
 	run(t, l.Run)
 	require.Eventually(t, m.IsAlive, timeout, 10*time.Millisecond)
 
-	// A poll fails, and the database then has an earlier state that does not know the reader.
+	// Simulate a failover to an older database state: make a poll fail, then clear the member's leases. The member must
+	// reacquire its partitions.
 	exec := func(sql string) {
 		_, err := l.pool.Exec(ctx, sql)
 		require.NoError(t, err)

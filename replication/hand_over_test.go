@@ -24,7 +24,7 @@ type fakeTail struct {
 	live  bool
 	queue []func() // calls that are waiting
 	wake  chan struct{}
-	last  []func() // the last calls, which it may repeat
+	last  []func() // the most recent calls to the hub, kept to simulate duplicates
 }
 
 func (f *fakeTail) push(tell ...func()) {
@@ -66,7 +66,7 @@ func (f *fakeTail) commit(early bool, tell func(), commit func()) {
 	}
 }
 
-// run makes the waiting calls until ctx ends.
+// run executes the fake tail's queued calls to the hub, in order, until ctx is done.
 func (f *fakeTail) run(ctx context.Context) error {
 	for {
 		select {

@@ -26,8 +26,8 @@ insert into leat.lease_heartbeats (broker, since, until)
 values ($1, $2, clock_timestamp() + $3::interval)
 on conflict (broker) do update set since = excluded.since, until = excluded.until`
 
-// beat writes this broker's heartbeat, which renews all its idle leases at once, if any lease is due. Leases that no
-// recent commit has renewed are first marked as idle.
+// beat writes this broker's heartbeat if any partition lease needs renewing. One heartbeat extends all leases that are
+// marked as idle, so beat first marks those that no recent commit has renewed.
 //
 // It skips a lease with less than leaseMargin left: another member may be taking it, which only a renewal that locks
 // the cursor can detect.

@@ -50,8 +50,8 @@ func TestIdleLeases(t *testing.T) {
 	refused(t, eventstore.PointTaken, idle.Commit(ctx, map[int]eventstore.Offset{3: 4}))
 }
 
-// While the log does not move, the leases of idle members still follow the heartbeat, and a request for a partition is
-// noticed in the next round.
+// While no events are written, the broker's heartbeat must still extend the leases of idle members, and another
+// member's request for a partition must be noticed in the next maintenance pass.
 func TestIdleLeasesWhileTheLogIsStill(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)

@@ -109,7 +109,7 @@ func TestCommitAheadOfDelivery(t *testing.T) {
 	r.until(10)
 }
 
-// After a commit has moved the subscription, an outdated page does not delay it.
+// When a commit moves a subscription ahead, prefetched pages that it has skipped must not delay the next delivery.
 func TestCommitAheadOfPages(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
@@ -195,8 +195,8 @@ type crowd struct {
 	again     int // number of messages that came more than once
 }
 
-// take notes a batch, and reports messages that were committed before. The test does not
-// know running commits, so it ignores their messages.
+// take records a delivered batch, and returns an error if it redelivers a committed message. A message whose commit is
+// still in flight does not count as committed.
 func (g *crowd) take(c *consumer, batch eventstore.StreamBatch) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

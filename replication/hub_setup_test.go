@@ -90,7 +90,7 @@ const copyIn = `
 // append commits n messages.
 func (s *stream) append(n int) { s.commit(write, n) }
 
-// copies commits a row of n copies.
+// copies appends n routed copies to the stream as a single log row, and commits.
 func (s *stream) copies(n int) { s.commit(copyIn, n) }
 
 func (s *stream) commit(sql string, n int) {

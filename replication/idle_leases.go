@@ -7,7 +7,9 @@ import (
 	"leat/eventstore"
 )
 
-// Partition requests and lease renewals do not advance the log position, so this query checks the cursors too.
+// stillIdleSQL returns the time left on this broker's heartbeat, provided that its partition leases are all still idle
+// and no other member has requested one. It must check the cursors for that, because partition requests and lease
+// renewals do not advance the log position.
 const stillIdleSQL = `-- replication.stillIdle
 select h.until - clock_timestamp()
 from leat.lease_heartbeats h
@@ -70,7 +72,7 @@ func (p *Points) stillIdle(ctx context.Context, members []*membership) bool {
 	asked := time.Now()
 	err := p.pool.QueryRow(ctx, stillIdleSQL, p.broker, int64(idle.since), idle.channels, idle.names, idle.partitions).Scan(&left)
 	if err != nil {
-		return false // something changed, or the full poll will report the error
+		return false // the leases changed or the query failed; the full poll handles both cases
 	}
 	for _, m := range members {
 		m.mu.Lock()

@@ -12,7 +12,7 @@ import (
 // moment after each commit. It persists if the database has lost committed messages: after the promotion of a standby,
 // or a crash with fsync off.
 type missing struct {
-	end   eventstore.Offset // the end that the table should reach
+	end   eventstore.Offset // the stream's end offset as seen in the WAL, which the log table should reach
 	since time.Time
 }
 
@@ -33,8 +33,8 @@ func (r *ring) lacks(end eventstore.Offset, now time.Time, timeout time.Duration
 	}
 }
 
-// publishingSQL asks whether a transaction is appending to a stream. A transaction that
-// waits for a synchronous standby keeps its lock until other transactions can see it.
+// publishingSQL checks whether any transaction holds a stream's append lock. This also detects a commit that is in the
+// WAL but still waits for a synchronous standby, because it keeps its locks until it becomes visible.
 const publishingSQL = `-- replication.publishing
 select exists (
     select
@@ -48,9 +48,10 @@ select exists (
       and l.granted
 )`
 
-// settle fails a ring buffer whose messages are lost, unless a running publish explains why they are missing. New
-// subscriptions then read the log table. A publish becomes visible before it releases its locks, so the end offset is
-// queried again after checking the locks.
+// settle decides whether messages that were seen in the WAL but are missing from the log table are lost. If so, it
+// fails and discards the ring buffer, and new subscriptions read the table. It does nothing while a publish holds the
+// stream's lock. A publish becomes visible before it releases that lock, so the end offset is queried again after the
+// lock check.
 func (h *Hub) settle(ctx context.Context, r *ring, s streamState) error {
 	var publishing bool
 	if err := h.config.Pool.QueryRow(ctx, publishingSQL, r.channel).Scan(&publishing); err != nil || publishing {

@@ -48,7 +48,8 @@ type membership struct {
 	reads  map[int]lease // the leases with which the subscription reads
 	// draining holds, by partition, the revoked leases whose messages the subscriber may still be processing.
 	draining map[int]eventstore.Position
-	// passed returns a range of offsets without messages for a partition, over which its cursor may move without a commit.
+	// passed returns a range of offsets with nothing left to process for a partition. The broker may advance the
+	// partition's cursor past them without a commit from the subscriber.
 	passed func(partition int, of eventstore.Position) (from, to eventstore.Offset)
 }
 
@@ -142,8 +143,8 @@ func readable(leases map[int]lease) map[int]lease {
 	return held
 }
 
-// reading notes the leases with which the subscription reads. It delivers no more messages
-// of other partitions, so other members may now get these.
+// reading records which partition leases the subscription is now using. It has stopped delivering from all other
+// partitions, so those can be handed over to other members.
 func (m *membership) reading(held map[int]lease) {
 	m.mu.Lock()
 	for partition, l := range m.reads {
@@ -186,18 +187,20 @@ func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *ev
 	return err
 }
 
-// follow sets the function that moves the cursors of partitions without messages.
+// follow registers a callback that reports a range of offsets with nothing left to process for a partition, so that the
+// partition's cursor can be advanced past it.
 func (m *membership) follow(passed func(partition int, by eventstore.Position) (from, to eventstore.Offset)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.passed = passed
 }
 
-// changed returns a channel that receives when the result of held has changed.
+// changed returns a channel that signals changes to the partition leases that the member holds, including the end of
+// its membership.
 func (m *membership) changed() <-chan struct{} { return m.changes }
 
-// isAlive reports whether the member's leases are still long enough, so that no other
-// member can have taken its partitions.
+// isAlive reports whether all of the member's leases have at least leaseMargin left, so that no other member can have
+// taken its partitions.
 func (m *membership) isAlive() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -231,18 +234,18 @@ func (m *membership) suspendLeases() {
 	}
 }
 
-// due returns commits that renew lapsed leases. With move, it also returns commits that move
-// cursors over messages of other partitions, and the automatic commits.
+// due returns commits that renew lapsed leases. If move is set, it also returns automatic commits, and commits that
+// advance each partition's cursor past messages that belong to other partitions.
 func (m *membership) due(move bool) (commits []*commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
 		renewal := m.commitOf(partition, l.id, nothing)
 		if move && m.passed != nil {
-			// Offsets in [from, to) hold nothing left to process for this partition. Commit past them only if its
-			// committed offset (l.next) has reached from, or earlier messages would be skipped. After the member has
-			// left the group, l.next may be stale, so send the commit anyway: the database makes the same check against
-			// renewal.floor.
+			// The offset range [from, to) has nothing left to process for this partition. Commit past it only if
+			// everything before it is committed, or earlier messages would be skipped. Once the member has left the
+			// group, its cached committed offset may be stale, so send the commit anyway: the database makes the same
+			// check.
 			if from, to := m.passed(partition, l.id); from <= l.next || m.left {
 				renewal.floor, renewal.last, renewal.epoch = from, to-1, m.epoch
 			}
@@ -299,7 +302,7 @@ func (m *membership) over() bool {
 	return m.err != nil
 }
 
-// tell signals the subscription to call held again. The caller holds mu.
+// tell signals the subscription to recheck its membership and partition leases. The caller holds mu.
 func (m *membership) tell() {
 	select {
 	case m.changes <- struct{}{}:

@@ -102,8 +102,8 @@ func TestTailRefused_System(t *testing.T) {
 	})
 }
 
-// The state names the right that a role lacks. A member of leat_broker needs only the
-// replication right.
+// The WAL tail's state reports which privilege its database role lacks. A member of leat_broker needs only REPLICATION
+// in addition.
 func TestTailRights(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
@@ -123,8 +123,8 @@ func TestTailRights(t *testing.T) {
 	require.Len(t, tl.sink.next(t, 1), 1)
 }
 
-// The slot waits for a writing transaction, but the broker does not. The state names the
-// transaction. The tail can stop at once, and has a slot after the transaction has ended.
+// An open write transaction blocks the creation of the replication slot, but not the broker. Meanwhile, the tail
+// reports the blocking transaction and can be stopped immediately. It gets its slot once the transaction ends.
 func TestTailWaitsForTransaction_System(t *testing.T) {
 	t.Parallel()
 	pool, address := on(t, nil)

@@ -9,9 +9,8 @@ import (
 	"leat/eventstore/streamlog"
 )
 
-// skippedWithin is how soon a subscriber learns that its position has moved over messages
-// that did not match. It can then commit this position. Otherwise its point would stay
-// behind, until retention deletes the next message.
+// skippedWithin is how soon a subscriber is told that non-matching messages were skipped, so that it can commit past
+// them. Otherwise its replication point would fall behind until retention overtook it.
 const skippedWithin = time.Second
 
 // Next waits for messages, and returns as many as the flow-control window allows. After idle (0 means never), it
@@ -70,7 +69,8 @@ var atOnce = func() chan struct{} {
 	return c
 }()
 
-// step does what is possible without waiting.
+// step makes one non-blocking attempt to produce the next batch. If none is available, it returns what Next should wait
+// for.
 func (s *Subscription) step() (batch eventstore.StreamBatch, w awaited, err error) {
 	if s.err != nil {
 		return batch, w, s.err
@@ -182,8 +182,8 @@ func (s *Subscription) more(room int) ([]*eventstore.StreamMessage, awaited, err
 	return messages, awaited{again: at.wake}, nil
 }
 
-// skip drops the part of the page before next. A commit or a change of partitions may have
-// moved the subscription to next.
+// skip discards prefetched messages below the given offset, to which a commit or a partition reassignment may have
+// moved the subscription.
 func (s *Subscription) skip(next eventstore.Offset) {
 	for len(s.page) > 0 && s.page[0].Offset < next {
 		s.page = s.page[1:]

@@ -313,7 +313,7 @@ func TestManySQLCallers(t *testing.T) {
 		_, err := pool.Exec(ctx, `select leat.publish('q', 'x')`)
 		return err
 	}
-	for range 2 { // the frequent polling ends by itself
+	for range 2 { // a burst of notifications switches the broker to polling, and it switches back itself
 		require.Eventually(t, func() bool {
 			exec(t, pool, `do $$ begin for i in 1..50 loop perform pg_notify('leat', i::text); end loop; end $$`)
 			return ask[bool](t, pool, `select looks from leat.brokers`)

@@ -64,9 +64,8 @@ func (s *Subscription) changes() <-chan struct{} {
 	return s.member.changed()
 }
 
-// reassign updates the partitions of the subscription from its membership, and reports
-// whether they have changed. The subscription goes back if an earlier member of a new
-// partition had not read as far.
+// reassign updates the subscription's partitions from its membership, and reports whether they changed. The
+// subscription rewinds if the previous owner of a newly assigned partition stopped at an earlier offset.
 func (s *Subscription) reassign() (changed bool, err error) {
 	held, err := s.member.held()
 	if err != nil {
@@ -163,9 +162,9 @@ func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 	return nil
 }
 
-// Commit does what Ack does, and also moves the replication point durably, in the partition
-// of the lease. It returns point_taken if another member has the partition now. This member
-// then gets the messages again.
+// Commit acks the messages up to and including the given position, and durably advances the replication point in the
+// lease's partition. It returns point_taken if another member now owns the partition, in which case the messages are
+// redelivered to the new owner.
 func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
 	if s.member == nil {
 		return eventstore.NewError(eventstore.PointNotFound, "The subscription has no replication point to commit to.")

@@ -321,8 +321,8 @@ func (s *scanner) json(v value) []byte {
 	return v.data[1:]
 }
 
-// version finds the version of a message in the data of its event, or returns 0. The text that it
-// searches cannot occur inside a string, where quotes are escaped.
+// version extracts keyVersion from an event's JSON data, or returns 0. A plain substring search is safe, because the
+// quoted key cannot occur inside a JSON string, where quotes are escaped.
 func (s *scanner) version(v value) int64 {
 	_, rest, found := bytes.Cut(v.data, []byte(`"keyVersion": `))
 	if !found {

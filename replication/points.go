@@ -73,8 +73,8 @@ func (p *Points) Declare(
 	return p.DeclareMatching(ctx, actor, stream, point, partitions, start, nil)
 }
 
-// DeclareMatching is Declare for a point with a filter. An existing point with another filter is a point_conflict,
-// unless match is nil.
+// DeclareMatching creates a replication point with a message filter, unless the point exists. It returns point_conflict
+// if an existing point has a different filter and match is not nil.
 func (p *Points) DeclareMatching(
 	ctx context.Context, actor, stream, point string, partitions int, start eventstore.Start, match *spec.Match,
 ) (created bool, err error) {
@@ -101,7 +101,7 @@ const findStreamSQL = `-- replication.findStream
 select f.channel_id, f.epoch
 from leat_core.find_start($1) f`
 
-// streamID identifies the stream that has a name now.
+// streamID is the channel ID and epoch that a stream name currently resolves to.
 type streamID struct {
 	Channel eventstore.ChannelID
 	Epoch   eventstore.Position
@@ -127,7 +127,9 @@ func (p *Points) CommitIn(
 	return p.CommitAs(ctx, actor, stream, point, domain.Reader{}, generation, lease, last)
 }
 
-// CommitAs is CommitIn for the reader of a point without a group. It returns point_taken if another one has taken over.
+// CommitAs commits a position on behalf of a specific reader of a replication point that has no consumer group. It
+// returns point_taken if another reader has taken over, and point_moved if the point has been reset since the given
+// generation.
 func (p *Points) CommitAs(
 	ctx context.Context, actor, stream, point string,
 	reader domain.Reader, generation eventstore.Position, lease eventstore.Lease, last eventstore.StreamPosition,
@@ -235,7 +237,7 @@ func (p *Points) change(ctx context.Context, sql, stream, point string, args ...
 // Changed tells the members in this broker at once that a point was changed by other means than Points.
 func (p *Points) Changed() { p.poke() }
 
-// startKinds are the kinds of leat_core.find_start.
+// startKinds maps each StartKind to the kind argument of leat_core.find_start.
 var startKinds = map[eventstore.StartKind]string{
 	eventstore.StartLatest: "latest", eventstore.StartEarliest: "earliest",
 	eventstore.StartOffset: "offset", eventstore.StartTime: "time",

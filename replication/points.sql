@@ -67,15 +67,16 @@ begin
 end
 $$;
 
--- Commits the offsets of many callers. Each item has the last processed offset of one partition, or
--- of all partitions (-1). An item without an offset (null) only renews a lease. A reader gives its
--- lease, which then ends after lease_time. An operator gives no lease, and need not be the reader.
--- A reader that commits from outside its subscription gives the generation of the point in which it got
--- the message, and its own number. An item with a floor moves only a cursor that has reached this offset.
+-- Commits the offsets of many callers, passed as parallel arrays. Each item has the last processed offset of one
+-- partition, or of all partitions (-1). An item with a null offset only renews a lease. A reader passes its lease,
+-- which is renewed for lease_time. An operator passes no lease, and need not be the reader. A reader that commits from
+-- outside its subscription passes its reader number, and the point's generation (which a reset changes) at the time of
+-- delivery. If an item has an offset in floors, it moves the cursor only if the cursor is already at or past that
+-- offset.
 --
--- code is '' if the commit is valid, even if nothing changes. Otherwise code is the reason for the
--- refusal. The function never waits for a cursor that another transaction has locked. Items for
--- this cursor change nothing, and get the code busy.
+-- The returned code is '' if the commit is valid, even if nothing changes, and otherwise the reason for rejecting it.
+-- The function never waits for a cursor that another transaction has locked. Items for such a cursor change nothing,
+-- and get the code busy.
 create function leat_core.commit_points(
     channels   integer[],
     points     text[],
@@ -175,7 +176,8 @@ begin
         group by s.channel, s.point, s.partitions
         order by s.channel, s.point
     )
-    -- A commit for all partitions is valid if it is valid for one of them: '' sorts first.
+    -- A commit for all partitions is valid if it is valid for any of them. min() achieves this, because the success
+    -- code is the empty string, which sorts first.
     select j.n::integer, min(j.code collate "C"), min(j.epoch),
            case min(j.code collate "C")
                when 'offset_ahead' then min(j.end_offset)
@@ -186,9 +188,9 @@ begin
 end
 $$;
 
--- Moves all partitions of a point to any place, and ends the leases of its readers. Their
--- subscriptions end with an error. When the consumers connect again, they begin at the new place.
--- With skips, the event says that the messages before that place are omitted on purpose.
+-- Moves all partitions of a replication point to a new offset, and revokes its readers' leases. Their subscriptions end
+-- with an error, and they resume at the new offset when they reconnect. If skips is true, the event records that the
+-- messages before that offset were skipped on purpose.
 create function leat_core.reset_point(
     stream       text,
     point        text,

@@ -171,7 +171,7 @@ func TestG9HeldByTaker(t *testing.T) {
 	require.Equal(t, []eventstore.Offset{0}, l.positions("p"))
 }
 
-// Many callers give up, and many callers wait. All waiting callers get a response.
+// When many callers cancel their commits, every caller that keeps waiting must still get a response.
 func TestCommitsOfThoseWhoLeave(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)

@@ -62,7 +62,7 @@ func TestReader(t *testing.T) {
 	require.Len(t, messages, 105, "up to the middle of a row")
 }
 
-// checkMessage checks a message of newStream's statements.
+// checkMessage asserts that m has the content that the test fixture generates for offset n.
 func checkMessage(t *testing.T, m *eventstore.StreamMessage, n eventstore.Offset) {
 	t.Helper()
 	require.Equal(t, n, m.Offset)

@@ -8,9 +8,9 @@ import (
 	"leat/eventstore"
 )
 
-// ring is a ring buffer with the newest messages of a subscribed stream: the contiguous offsets from base to end. A
-// slot may be empty until a background worker loads its committed message from the log table. Subscriptions get the
-// messages before ready, which is the first empty slot.
+// ring is a ring buffer of a subscribed stream's newest messages, at offsets [base, end). A slot may be empty until a
+// background worker loads its message from the log table. Subscriptions can read only up to the first empty slot, whose
+// offset is in the ready field.
 type ring struct {
 	channel eventstore.ChannelID
 	name    string
@@ -125,7 +125,7 @@ func (r *ring) count(bytes int) {
 	r.total.Add(int64(bytes))
 }
 
-// advance moves ready to the first empty slot.
+// advance extends the contiguous range of readable messages, which ends at r.ready, up to the first empty slot.
 func (r *ring) advance() {
 	for r.ready < r.end && *r.slot(r.ready) != nil {
 		r.ready++

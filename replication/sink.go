@@ -6,20 +6,19 @@ import "leat/eventstore"
 // goroutine calls all methods. They must not block for long, because the tail does not read
 // meanwhile.
 type Sink interface {
-	// Live reports that the sink gets every commit from now on. So if a read of the table
-	// begins later and does not show a message, the sink gets this message. The tail may
-	// call Live again without Interrupted between.
+	// Live tells the sink that it will receive every commit from now on. Any message that a later read of the log table
+	// does not see is therefore sure to reach the sink. The tail may call Live twice without Interrupted in between.
 	Live()
 	// Interrupted reports that the sink may miss commits until the next Live.
 	Interrupted()
-	// Wants reports whether this broker has a subscription to the stream. Otherwise, the
-	// tail does not copy the payload. The tail calls Wants for every row, with the end of
-	// the stream after this row: a new subscription may not see the row in the table yet.
+	// Wants reports whether this broker has a subscription to the stream. If not, the tail skips copying the payload.
+	// The tail calls it for every row, passing the stream's new end offset, so that a subscription that starts before
+	// the row is visible in the log table can still learn of it.
 	Wants(channel eventstore.ChannelID, end eventstore.Offset) bool
 	// Message takes one message. The sink may keep it.
 	Message(channel eventstore.ChannelID, message *eventstore.StreamMessage)
-	// Batch takes a row of copies: n messages from offset first on. Their payloads are in
-	// the rows of the original messages.
+	// Batch announces n routed copies that share one log row, starting at the given offset. That row has no payloads:
+	// they are in the rows of the original messages.
 	Batch(channel eventstore.ChannelID, first eventstore.Offset, n int)
 	// Flush tells the sink to deliver the messages that it has. The tail calls it when no
 	// more data has arrived, or after some hundred messages.

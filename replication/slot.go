@@ -18,8 +18,8 @@ const (
 	slotWithin = 30 * time.Second
 )
 
-// createSlot makes the slot. PostgreSQL first waits for every transaction that writes now,
-// in any database of the server. Meanwhile, the state names the transaction.
+// createSlot creates the replication slot. PostgreSQL first waits for all open write transactions, in any database of
+// the server. Meanwhile, the tail's State reports which transaction is blocking it.
 func (s *session) createSlot(ctx context.Context) error {
 	creating, cancel := context.WithCancelCause(ctx)
 	watched := make(chan struct{})

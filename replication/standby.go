@@ -12,12 +12,12 @@ var errAwaitsStandby = errors.New("commits wait for a synchronous standby (synch
 const awaitsStandbySQL = `-- replication.awaitsStandby
 select current_setting('synchronous_standby_names')`
 
-// awaitsStandby returns errAwaitsStandby if commits wait for a synchronous standby. The
-// write-ahead log shows a message before the standby has it, and a failover could take the
-// message back from its subscribers. The table shows it only afterwards.
+// awaitsStandby returns errAwaitsStandby if synchronous replication is configured, which makes tailing the WAL unsafe.
+// A message appears in the WAL before the standby has it, so a failover could lose a message that subscribers have
+// already received. The log table shows it only once the standby has it.
 //
-// Besides, with synchronous_standby_names = '*' the tail itself would count as a standby. Commits would wait for its
-// status, and the real standby could lack them.
+// Also, with synchronous_standby_names = '*' the tail itself would count as a standby. Its status updates would then
+// confirm commits that the real standby lacks.
 func awaitsStandby(ctx context.Context, pool *pgxpool.Pool) error {
 	var names string
 	err := pool.QueryRow(ctx, awaitsStandbySQL).Scan(&names)

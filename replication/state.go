@@ -59,7 +59,8 @@ func (t *Tail) missing(reason string) (news bool) {
 	return true
 }
 
-// turn updates the state. If slot is empty, reason says why.
+// turn sets the tail's mode: ModeWAL if a replication slot is named, and otherwise ModeNotify, with the reason for
+// falling back.
 func (t *Tail) turn(slot, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

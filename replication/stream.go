@@ -112,7 +112,8 @@ func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, mar
 	})
 }
 
-// streamByID is streamStates for a single stream.
+// streamByID queries a stream's current state. It returns an error if the stream does not exist or can no longer be
+// read.
 func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel eventstore.ChannelID, of mark) (s streamState, err error) {
 	states, err := streamStates(ctx, pool, []int32{int32(channel)}, []mark{of})
 	switch {

@@ -18,7 +18,7 @@ import (
 type taken struct {
 	Channel eventstore.ChannelID
 	Offset  eventstore.Offset
-	Copies  int // 0 for a message
+	Copies  int // number of routed copies in the batch; 0 for a single published message
 	Text    string
 }
 

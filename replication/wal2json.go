@@ -32,8 +32,8 @@ type member struct {
 	Value json.RawMessage `json:"value"`
 }
 
-// ofQueues occurs in each row without a stream offset. It cannot occur inside strings,
-// because JSON escapes their quotes.
+// ofQueues is the JSON fragment that identifies rows without a stream offset, such as queue events, so that they can be
+// skipped without parsing. It cannot occur inside a string, because JSON escapes quotes there.
 var ofQueues = []byte(`"name":"stream_offset","value":null`)
 
 func (wal2json) decode(data []byte, to receiver) error {

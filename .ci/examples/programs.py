@@ -66,7 +66,8 @@ def typescript(names: list[str], work: Path) -> dict[str, str]:
     (modules / "leat-client").symlink_to(TYPESCRIPT)
     for package in "@types", "pg":
         (modules / package).symlink_to(TYPESCRIPT / "node_modules" / package)
-    # Node.js runs a .mts file by removing its types. tsc does the same for older versions, and checks them.
+    # Older Node.js versions cannot run .mts files, so strip the types with tsc, which also checks
+    # them.
     options = ["--strict", "--erasableSyntaxOnly", "--verbatimModuleSyntax", "--skipLibCheck", "--module", "nodenext"]
     run(TYPESCRIPT / "node_modules/.bin/tsc", *options, *(work / name for name in names), cwd=work / "_try")
     node = "node" if run("node", "-p", "typeof WebSocket") == "function" else "node --experimental-websocket"

@@ -94,7 +94,7 @@ def command_breaks(path: tuple[str, ...], before: str, new: Version) -> Iterator
         if name in listed:
             yield from (f"{command} {name} {line}" for line in missing(facts, listed[name]))
             continue
-        for spelling in (name, *(fact for fact in facts if fact.startswith("-"))):  # try it: --help omits hidden flags
+        for spelling in (name, *(fact for fact in facts if fact.startswith("-"))):  # probe for a hidden flag
             if re.search("unknown (shorthand )?flag", help_text(new, *path, f"{spelling}=1")):
                 yield f"{command} {spelling}: removed"
 
@@ -106,14 +106,14 @@ def python_package(version: Version) -> griffe.Object | griffe.Alias:
 
 def python(old: Version, new: Version) -> Iterator[str]:
     for change in griffe.find_breaking_changes(python_package(old), python_package(new)):
-        if change.kind != griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:  # this kind only compares source text
+        if change.kind != griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:  # noisy: griffe compares only source text
             yield f"{change.obj.path}: {change.kind.value}"
 
 
 def typescript(old: Version, new: Version) -> Iterable[str]:
     client = Path("api/client/typescript")
     run(ROOT / ".ci/typescript", "types")
-    # A full build would also check the client's tests, which is slow.
+    # Compile only exports.ts: a full build would also type-check the client's tests, which is slow.
     options = "--noCheck", "--noResolve", "--target", "esnext", "--outDir", ROOT / client / "dist/tests"
     run(ROOT / client / "node_modules/.bin/tsc", ROOT / client / "src/tests/exports.ts", *options)
     copy = Path(shutil.copytree(old.source / client / "src", new.store / old.source.name))

@@ -83,13 +83,16 @@ func compare(out io.Writer, oldFile, newFile string) error {
 	return nil
 }
 
-// When all packages are merged into one, these prefixes keep each identifier exported or unexported.
+// For the API comparison, all packages are merged into one, and identifiers are renamed to include their package path.
+// The case of these prefixes keeps each identifier exported or unexported.
 const public, private = "X·", "x·"
 
-// noise matches the name prefixes that merging the packages adds to apidiff's messages.
+// noise matches the artificial name prefixes in apidiff's messages. They come from merging all of the module's packages
+// into one for the comparison.
 var noise = regexp.MustCompile(`^\S*module\.|` + public + "|" + private)
 
-// load returns a stored module as one package, with names such as X·api/client.New.
+// load reads a module's API from a file written by "gates store", and merges its packages into one. Each identifier is
+// prefixed with an export marker and its package path, as in X·api/client.New.
 func load(file string) (*types.Package, error) {
 	data, err := os.ReadFile(file)
 	if err != nil {

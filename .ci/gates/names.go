@@ -42,7 +42,7 @@ func names(out io.Writer, file string) error {
 	return nil
 }
 
-// surface collects the names that programs can use.
+// surface collects a module's public API: the identifiers, fields and methods that importing programs can use.
 type surface struct {
 	module *types.Package
 	names  map[string]bool
@@ -75,7 +75,8 @@ func (s surface) addMember(owner string, member types.Object) {
 	}
 }
 
-// reach walks t, the type of the named declaration, and adds the members of the module's types that it refers to.
+// reach adds to the API surface the exported members of every type in this module that t refers to. name is the
+// declaration whose type is t.
 func (s surface) reach(name string, t types.Type) {
 	switch t := types.Unalias(t).(type) {
 	case *types.Named:

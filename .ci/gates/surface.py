@@ -51,8 +51,8 @@ class Version:
         return self.stored("go.api", lambda: run(go_gate(), "store", self.source))
 
     def openapi(self) -> Path:
-        # oasdiff allows removing deprecated parts of an API, but Leat counts that as a breaking
-        # change.
+        # Clear the deprecation flags: oasdiff allows removing deprecated parts of an API, but Leat
+        # counts that as a breaking change.
         return self.stored(
             "openapi.json",
             lambda: json.dumps(served(self)[0]).replace('"deprecated": true', '"deprecated": false').encode(),

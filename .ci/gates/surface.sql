@@ -31,7 +31,7 @@ from calls c,
         select 'as ' || r.rolname from pg_roles r where r.rolname like 'leat\_%' and has_function_privilege(r.oid, c.oid, 'execute')
     ) f (fact);
 
--- The columns of the documented relations, and of all that an auditor may read.
+-- Lists the columns of the documented relations, and of every relation that the leat_auditor role may read.
 select format('leat.%s.%s %s', c.relname, a.attname, format_type(a.atttypid, null))
 from pg_class c
 join pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped

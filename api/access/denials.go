@@ -11,7 +11,8 @@ import (
 	"leat/eventstore"
 )
 
-// Denied describes a denied request. No field may contain a secret. Note fills in the fields after Channel.
+// Denied describes a denied request. No field may contain a secret. The caller sets Route and Channel, and Guard.Note
+// fills in the rest.
 type Denied struct {
 	Route   string          `json:"route"` // route pattern, without names and ids
 	Channel string          `json:"channel,omitempty"`
@@ -42,7 +43,7 @@ func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d De
 	}
 	select {
 	case g.denials <- commands.Denial{Actor: actor, Data: data}:
-	default: // the database is unavailable; the broker's own log still records the denial
+	default: // backlog full, as in a database outage: drop the event; the process log still has it
 	}
 }
 

@@ -42,7 +42,7 @@ type Guard struct {
 	config Config
 	state  atomic.Pointer[state]
 	began  time.Time
-	clock  atomic.Int64 // the database's clock at the instant g.began, in Unix nanoseconds
+	clock  atomic.Int64 // the database's time when the guard was created, in Unix nanoseconds
 
 	looking sync.Mutex // held during a refresh; protects the next two fields
 	looked  time.Time  // start of the last refresh
@@ -105,8 +105,8 @@ func (g *Guard) Refresh(ctx context.Context) error {
 	return g.refresh(ctx)
 }
 
-// refresh is Refresh for callers that hold g.looking. While the database is unavailable, the guard keeps its last
-// snapshot.
+// refresh reloads the users and tokens if they have changed. While the database is unavailable, the guard keeps its
+// last snapshot. The caller holds the g.looking mutex.
 func (g *Guard) refresh(ctx context.Context) error {
 	g.looked = time.Now()
 	err := g.read(ctx)
@@ -373,7 +373,7 @@ func (l *login) valid(now time.Time) error {
 	return nil
 }
 
-// lastUse returns the last use at any broker.
+// lastUse returns when the token or session was last used, on this broker or any other.
 func (l *login) lastUse() time.Time {
 	here := time.Unix(l.used.Load(), 0)
 	if l.LastUsedAt != nil && l.LastUsedAt.After(here) {

@@ -27,8 +27,8 @@ import (
 // Cookie is the name of the cookie that carries a session.
 const Cookie = "leat_session"
 
-// Identify authenticates a request. ticket is the ticket in its query, or "". If the broker has no users,
-// Identify returns the zero Identity. With an error, the identity is the user whose credentials were
+// Identify authenticates a request. ticket is the single-use credential from the request's query string, or "". If the
+// broker has no users, Identify returns the zero Identity. On an error, the identity is the user whose credentials were
 // tried, if that is known.
 func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 	if g.Open() {
@@ -279,7 +279,8 @@ func (g *Guard) checkPassword(ctx context.Context, name, password, address strin
 	return id, nil
 }
 
-// take charges a login attempt to the rate limits in advance. remember refunds it if the password is correct.
+// take charges a login attempt to the per-address and per-user rate limits before the password is checked. The charge
+// is refunded if the password turns out to be correct.
 func (p *passwords) take(name, address string) error {
 	wait := p.byAddress.take(address)
 	if wait == 0 {

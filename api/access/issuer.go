@@ -88,7 +88,7 @@ func (i *issuer) discover(url string) (*discovery, error) {
 	}
 	told, err, _ := i.asking.Do(url, func() (any, error) {
 		ctx := oidc.ClientContext(context.Background(), i.http)
-		if url != i.URL { // Entra's v1.0 document names an issuer on another host
+		if url != i.URL { // allow an issuer mismatch: Microsoft Entra's v1.0 discovery names another host
 			ctx = oidc.InsecureIssuerURLContext(ctx, url)
 		}
 		provider, err := oidc.NewProvider(ctx, url)
@@ -146,7 +146,7 @@ type keySet struct {
 // VerifySignature checks a signature.
 func (k *keySet) VerifySignature(ctx context.Context, token string) ([]byte, error) {
 	payload, err := k.KeySet.VerifySignature(ctx, token)
-	if errors.Unwrap(err) != nil { // only a failed fetch wraps another error, not a bad signature
+	if errors.Unwrap(err) != nil { // fetching the keys failed; the error for a bad signature wraps nothing
 		k.away = err
 	}
 	return payload, err

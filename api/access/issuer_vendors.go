@@ -30,8 +30,9 @@ func hintsOf(token string) (h hints) {
 	return h
 }
 
-// entraV1 returns where to discover the issuer of a v1.0 token of the configured Entra tenant, or "" for other tokens.
-// Entra issues such access tokens by default, even at its v2.0 endpoint, as https://sts.windows.net/TENANT/.
+// entraV1 returns the URL to use for OIDC discovery if the token is a v1.0 token of the configured Microsoft Entra
+// tenant, and "" otherwise. By default, even Entra's v2.0 endpoint issues v1.0 access tokens, whose issuer is
+// https://sts.windows.net/TENANT/.
 func (i *issuer) entraV1(h hints) string {
 	tenant, v2 := strings.CutSuffix(i.URL, "/v2.0")
 	if !v2 || h.Version != "1.0" {
@@ -44,8 +45,9 @@ func (i *issuer) entraV1(h hints) string {
 	return tenant
 }
 
-// keycloakRoles returns the role claims of the access token that came with an ID token. By default, Keycloak leaves
-// them out of the ID token, and names the client only in the access token's azp.
+// keycloakRoles returns the role claims of the access token that came with an ID token, because by default Keycloak
+// leaves roles out of the ID token. The access token names the OAuth client only in its azp claim, so that is checked
+// instead of the audience.
 func (i *issuer) keycloakRoles(ctx context.Context, access string, id *oidc.IDToken) []string {
 	h := hintsOf(access)
 	if h.Party != i.Client || (h.RealmRoles == nil && h.ClientRoles == nil) {
@@ -60,7 +62,8 @@ func (i *issuer) keycloakRoles(ctx context.Context, access string, id *oidc.IDTo
 // nameOf returns the first of the configured claims that a token has, or "".
 func (i *issuer) nameOf(claims map[string]any) string {
 	names := strings.Split(i.Name, ",")
-	// Entra omits email for accounts without a mailbox, and has preferred_username only in v2.0 tokens.
+	// Microsoft Entra omits email for accounts without a mailbox, and sets preferred_username only in v2.0 tokens. So
+	// fall back to preferred_username, and then to upn.
 	if claims["tid"] != nil && (i.Name == "email" || i.Name == "preferred_username") {
 		names = append(names, "preferred_username", "upn")
 	}

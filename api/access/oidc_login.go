@@ -27,8 +27,9 @@ func (g *Guard) IssuerPage(back string) (page string, l LogIn, err error) {
 	return g.IssuerPageWithout(back, "")
 }
 
-// IssuerPageWithout is IssuerPage without one of the default scopes. An issuer may announce a scope that only other
-// clients may request.
+// IssuerPageWithout starts an OIDC login and returns the authorization URL, omitting the given scope from the default
+// scopes. This is needed when an issuer advertises a scope that only other clients may request. back is the redirect
+// URI.
 func (g *Guard) IssuerPageWithout(back, scope string) (page string, l LogIn, err error) {
 	client, err := g.client(back)
 	if err != nil {

@@ -35,8 +35,8 @@ func (g *Guard) Hold(parent context.Context, id Identity, need Right, channel st
 	}
 }
 
-// lost returns an error if the connection is no longer authorized. If its credentials have only expired, the client can
-// reconnect with new ones.
+// lost returns an error if the connection is no longer authorized. If its credentials have merely expired, the error is
+// TokenExpired, which tells the client to reconnect with new ones.
 func (g *Guard) lost(h *hold) error {
 	err := g.Check(h.id, h.need, h.channel)
 	if errors.Is(err, errExpired) {

@@ -1,8 +1,8 @@
 package access
 
-// This file decides which channels a limited user can see. A channel is visible through a right on its name, which the
-// HTTP API tests with Check, or through a permission in its virtual host. AMQP, the management API and the metrics use
-// these functions.
+// This file decides which channels a user with restricted rights can see. A channel is visible if the user has a right
+// that matches its name, or a permission in its virtual host. AMQP, the management API and the metrics use these
+// functions. The HTTP API tests rights by name with Check.
 
 import (
 	"cmp"
@@ -12,8 +12,8 @@ import (
 	"leat/commands/rabbitmq"
 )
 
-// Sees reports whether the identity may know that a channel exists, with its settings and counts. vhost is the one that the
-// channel records, or "" for none.
+// Sees reports whether the identity may know that a channel exists, and see its settings and counts. vhost is the
+// virtual host stored with the channel, or "" if it has none.
 func (g *Guard) Sees(id Identity, vhost, channel string) bool {
 	if g.Check(id, OnChannel, channel) == nil {
 		return true
@@ -29,11 +29,12 @@ func (g *Guard) SeesAll(id Identity, vhost string) bool {
 	return g.Member(id, vhost) || g.Check(id, OnChannel, "") == nil
 }
 
-// SeesFrom reports whether a client that is connected to the virtual host from may know that a channel exists.
+// SeesFrom reports whether a client may know that a channel exists. The from parameter is the virtual host that the
+// client is connected to, and vhost is the one stored with the channel, if any.
 //
-// A channel with no recorded virtual host belongs to one by its name prefix, but virtual hosts with a shorter prefix
-// can address it too. Their permissions would match the name and allow everything, so their members need full rights on
-// the channel itself.
+// A channel with no stored virtual host is assigned to one by its name prefix, but virtual hosts with a shorter prefix
+// can address it too. Permissions in those virtual hosts would match the name and allow everything, so their members
+// see the channel only if they have configure, publish and consume rights on it.
 func (g *Guard) SeesFrom(id Identity, from, vhost, channel string) bool {
 	if !g.Member(id, from) {
 		return g.Check(id, OnChannel, channel) == nil

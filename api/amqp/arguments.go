@@ -23,15 +23,15 @@ type attributes struct {
 	// Fallback is the channel of a queue's dead-letter exchange, or of an exchange's alternate exchange. It may not
 	// exist yet.
 	Fallback string `json:"fallback,omitempty"`
-	// PolicyArguments holds the arguments that a RabbitMQ policy overrides with values that no Leat setting can
-	// express.
+	// PolicyArguments holds the argument values that a RabbitMQ policy imposes, where no Leat setting can express them.
 	PolicyArguments json.RawMessage `json:"policyArguments,omitempty"`
 	Keyed           bool            `json:"keyed,omitempty"`      // all bindings of this headers exchange store their routing keys
 	Owner           string          `json:"owner,omitempty"`      // id of the broker whose connection has the exclusive queue
 	Connection      string          `json:"connection,omitempty"` // id of the owning connection
 }
 
-// attributesOf reads the attributes of a channel. One that no AMQP client has declared is durable.
+// attributesOf parses the AMQP attributes stored with a channel. A channel that was not declared over AMQP has none,
+// and is treated as durable.
 func attributesOf(text json.RawMessage) (a attributes) {
 	if text == nil {
 		return attributes{Durable: true}

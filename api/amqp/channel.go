@@ -11,7 +11,8 @@ import (
 	"leat/api/amqp/internal/codec"
 )
 
-// channel is a session within a connection. The goroutine that reads the connection owns the first fields.
+// channel is an AMQP channel, a session within a connection. The fields declared before the mutex belong to the
+// goroutine that reads the connection.
 type channel struct {
 	connection *connection
 	id         uint16

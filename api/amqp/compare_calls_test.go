@@ -7,7 +7,8 @@ import (
 	rabbit "github.com/rabbitmq/amqp091-go"
 )
 
-// do makes a call and returns the reply. An asynchronous method is followed by a synchronous one.
+// do makes a call and returns the reply. After an AMQP method that has no reply, it sends a synchronous one, to wait
+// until the broker has processed the first.
 func (ch *channel) do(c call) (reply string, err error) {
 	count := 0
 	switch c.Do {

@@ -168,7 +168,7 @@ func (c *player) openChannel(i int) {
 	ch.mu.Unlock()
 	ch.turnTo("")
 	returned, cancelled := opened.NotifyReturn(make(chan rabbit.Return)), opened.NotifyCancel(make(chan string))
-	recorded := opened.NotifyReturn(make(chan rabbit.Return)) // blocks the library's reader until a return is recorded, to keep the order
+	recorded := opened.NotifyReturn(make(chan rabbit.Return)) // preserves order by blocking the AMQP library until a basic.return is recorded
 	go func() {
 		for r := range returned {
 			ch.see("returned %d %s to %q with %q", r.ReplyCode, values(string(r.Body)), r.Exchange, r.RoutingKey)
@@ -248,8 +248,8 @@ func (c *player) probe(connection int) error {
 	return err
 }
 
-// sees returns the observable result of a call: the reply, what each channel received, and changes in the queues that
-// some selects.
+// sees returns the observable result of a call: the reply, what each AMQP channel received, and changes in the queues
+// that match the given predicate.
 func (c *player) sees(reply string, some func(place) bool) resp {
 	seen, state := resp{reply}, c.look(some)
 	c.latest = state
@@ -269,7 +269,7 @@ func (c *player) sees(reply string, some func(place) bool) resp {
 	return seen
 }
 
-// forget discards what has already been observed, and keeps later arrivals.
+// forget discards the broker's output that the test has already examined, and keeps whatever has arrived since.
 func (c *player) forget() {
 	for _, ch := range c.channels {
 		ch.mu.Lock()

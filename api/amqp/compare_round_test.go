@@ -17,7 +17,7 @@ type round struct {
 	kinds      map[place]string
 	defaults   [2]string // default queue type by virtual host
 	quorum     bool      // the round may have quorum queues
-	copies     bool      // messages have CC and BCC. Differs from RabbitMQ: dead-lettering by their own key ignores both.
+	copies     bool      // use CC and BCC. Differs from RabbitMQ: dead letters that keep their key ignore both.
 	rejecting  bool      // a generated policy has set the overflow mode, so a full queue may reject publishes
 	leastLimit int       // lowest delivery limit; -1 for none
 	priorities []uint8
@@ -85,7 +85,7 @@ func (r *round) next(c *player) *call {
 	} else if r.calls > roundCalls {
 		return nil
 	}
-	if c.channels[transactional].open { // Differs from RabbitMQ: Leat routes a transaction's messages only at commit.
+	if c.channels[transactional].open { // Differs from RabbitMQ: Leat routes at commit, so change no topology until then.
 		made := r.publish(c, place{})
 		made.Exchange, made.Key, made.Expires, made.Priority, made.Headers = r.last.Exchange, r.last.Key, "", r.last.Priority, r.last.Headers
 		made = of(r, made, made, call{Do: "tx.commit"}, call{Do: "tx.commit"}, call{Do: "tx.rollback"})
@@ -118,7 +118,7 @@ func (r *round) on(c *player, channel int) call {
 	case n < 55:
 		return r.consume(c, ch, at)
 	case n < 58 && (r.quorum || channel == transactional || ch.unsettled() > 0 || r.kinds[place{at.vhost, streamQueue}] != ""):
-		return call{Do: "basic.qos", Count: r.IntN(3)} // only per-consumer prefetch: here RabbitMQ would lack or miscount a global one
+		return call{Do: "basic.qos", Count: r.IntN(3)} // per-consumer only: in these cases RabbitMQ lacks or miscounts global prefetch
 	case n < 58:
 		return call{Do: "basic.qos", Count: r.IntN(4), With: r.flags("global")}
 	case n < 60:
@@ -144,7 +144,7 @@ func (r *round) change(c *player, at place) call {
 		made := of(r, r.bindings...)
 		made.Do = strings.Replace(made.Do, "bind", "unbind", 1)
 		return made
-	case n < 24: // Differs from RabbitMQ: Leat drops no messages when a policy starts rejecting publishes.
+	case n < 24: // Differs from RabbitMQ: Leat drops nothing when a policy starts rejecting, so purge first.
 		if made := r.policy(); !r.rejecting || strings.HasPrefix(cmp.Or(c.state[place{at.vhost, "short"}], "0"), "0") {
 			return made
 		}
@@ -166,8 +166,8 @@ func (r *round) change(c *player, at place) call {
 
 var (
 	texts255 = []string{"", "", "a", "ü\x00", `"\`, "(long)255"}
-	// headerValues has a value of each AMQP type, including values that JSON cannot represent. A decimal crashes
-	// RabbitMQ in a headers exchange.
+	// headerValues has a value of each AMQP type, including values that JSON cannot represent. Decimals are left out,
+	// because they crash RabbitMQ in a headers exchange.
 	headerValues = []any{
 		nil, true, "", "a\x00b", "(latin1)caf", "(long)40000", "(bytes)", "(bytes)ab", "(int8)-128", "(uint8)255", "(int16)-32768", "(uint16)65535",
 		"(int32)-2147483648", "(uint32)4294967295", 1, "(int64)-9223372036854775808", "(int64)9007199254740993", "(float32)1.5", "(float64)1",
@@ -187,7 +187,7 @@ func (r *round) publish(c *player, at place) call {
 	if r.IntN(20) == 0 {
 		made.Body = of(r, "", "(long)140000")
 	}
-	empty := strings.HasPrefix(c.state[at], "0 messages") // Differs from RabbitMQ: Leat expires messages anywhere in a queue, not only at its head.
+	empty := strings.HasPrefix(c.state[at], "0 messages") // Differs from RabbitMQ: Leat also expires mid-queue, so short TTLs need an empty queue.
 	if r.IntN(2) == 0 || at.queue == "brief" && !empty {
 		made.Exchange, made.Key = of(r, exchanges...), of(r, "", "a", "a.b", "a.b.c", "b", "plain")
 		made.Headers = of(r, []rabbit.Table{{}, {"a": "(int8)1"}, {"a": 1, "b": "x"}, {"a": "(int32)2", "b": "x"}, {"a": "1", "b": true}, {"x-own": 1}}...)

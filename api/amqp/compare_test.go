@@ -60,9 +60,9 @@ type responded struct {
 	resp
 }
 
-// repeat replays a call against Leat and waits for the expected response, which update may complete meanwhile. It
-// returns the actual response if that differs, or nil. Unless thorough is set, it polls only the queues that should
-// change, because polling takes most of the time.
+// repeat replays a call against Leat and polls until the response matches the expected one. It returns nil on a match,
+// and otherwise the actual response. The update callback may add to the expected response between polls. Unless
+// thorough is set, only the queues that should change are polled, because polling takes most of the time.
 func (c *player) repeat(known *responded, thorough bool, update func()) resp {
 	reply := c.do(known.call)
 	for deadline, pause := time.Now().Add(timeout/2), time.Millisecond; ; pause = min(3*pause, 500*time.Millisecond) {
@@ -97,7 +97,7 @@ func (p pair) compare(t testing.TB, next func(*player) *call) (known []responded
 	defer ours.close()
 	for call := next(theirs); call != nil; call = next(theirs) {
 		reply, thorough := theirs.do(*call), len(known)%10 == 9 || *update
-		if *update { // record each effect with the call that caused it
+		if *update { // when recording, wait so that delayed results are attributed to this call
 			<-time.After(300 * time.Millisecond)
 		}
 		some := func(at place) bool { return thorough || at.vhost == vhostOf(call.Channel) }

@@ -18,8 +18,8 @@ const (
 
 // The queue and exchange names that the generated calls use.
 var (
-	// Sinks are queues with no effective limit, which can be bound to any exchange. Two have names that collide with
-	// other channels.
+	// Sinks are queues that never fill up, so they can be bound to any exchange. Two are deliberately named to collide
+	// with the Leat channel names of other queues or exchanges.
 	sinks = []string{"plain", "x.plain", "fanout.exchange", "dead", "urgent", "mine", "while", "single", streamQueue}
 	// These queues drop, reject or dead-letter messages by themselves. Only the exchange "front" routes to them, and
 	// dead letters go only to "tail". Differs from RabbitMQ: in Leat, a full queue accepts dead letters, and dead
@@ -69,7 +69,7 @@ var invalid = []rabbit.Table{
 	{"single-active-consumer": 1},
 }
 
-// some picks up to two random entries of a definition.
+// some picks up to two random keys of the map, each with one of its candidate values.
 func (r *round) some(from map[string][]any) rabbit.Table {
 	drawn := rabbit.Table{}
 	for range r.IntN(3) {
@@ -109,8 +109,8 @@ func (r *round) deadLetters(queue string) rabbit.Table {
 	return rabbit.Table{"dead-letter-exchange": route[0], "dead-letter-routing-key": route[1]}
 }
 
-// limit picks a maximum queue length small enough to be reached. Differs from RabbitMQ: Leat's quorum queues reject
-// exactly at their limit.
+// limit picks a maximum queue length small enough to be reached, with one of the given overflow modes. Differs from
+// RabbitMQ: Leat's quorum queues start rejecting publishes exactly at their limit.
 func (r *round) limit(overflows ...string) rabbit.Table {
 	drawn := of(r, rabbit.Table{"max-length": of[any](r, 0, 1, "(int8)2", "(uint8)3")}, rabbit.Table{"max-length-bytes": of(r, 0, 1, 3, 7)})
 	if overflow := of(r, overflows...); overflow != "" {
@@ -127,7 +127,7 @@ func (r *round) declareQueue(at place) call {
 		maps.Copy(arguments, r.some(map[string][]any{"queue-mode": {"lazy"}, "queue-version": {2}, "unknown": {1, "a"}, "single-active-consumer": {false}}))
 	}
 	switch at.queue {
-	case "urgent": // Differs from RabbitMQ: Leat's drop-head drops the oldest message, whatever its priority.
+	case "urgent": // Differs from RabbitMQ: Leat's drop-head ignores priority, so this queue never fills up.
 		arguments["max-priority"] = of[any](r, 0, 1, "(int8)9", "(int32)12", "(uint8)255")
 	case "mine":
 		made.With = of(r, "exclusive", "exclusive,durable")

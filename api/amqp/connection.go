@@ -34,7 +34,8 @@ const (
 	protocolBytes = "AMQP\x00\x00\x09\x01"
 )
 
-// connection is the session of a client. One goroutine reads its frames, and owns the fields without a comment.
+// connection is one client's AMQP connection. A single goroutine reads its frames. Only that goroutine may access the
+// fields, unless their comments say otherwise.
 type connection struct {
 	id       string
 	server   *Server
@@ -425,7 +426,8 @@ func (c *connection) can(capability string) bool {
 	return able
 }
 
-// finish cleans up the connection's resources. Consumers may still be writing to a client that does not read.
+// finish cleans up the connection's resources. It sets a write deadline first, because consumers may be blocked writing
+// to a client that has stopped reading.
 func (c *connection) finish() {
 	_ = c.conn.SetWriteDeadline(time.Now().Add(workWithin)) // the next write reports any error
 	c.flush()

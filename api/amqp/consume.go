@@ -148,9 +148,9 @@ const maxUnacked = 65_535
 
 const idle = time.Hour
 
-// push delivers messages until the consumer ends. For a fast client it reads ahead: it leases as many extra messages as
-// the client settles in quickFor, and sends them as the prefetch window allows. They are released to other consumers if
-// the client slows down or requeues an earlier message.
+// push delivers messages until the consumer ends. For a fast client it reads ahead: beyond the prefetch limit, it
+// leases as many messages as the client settles in a short interval (quickFor), and sends them as the prefetch window
+// allows. These extra messages are released to other consumers if the client slows down or requeues an earlier message.
 func (c *consumer) push(from *commands.Consumer) error {
 	var (
 		last  time.Time // time of the last batch
@@ -163,8 +163,8 @@ func (c *consumer) push(from *commands.Consumer) error {
 		}
 		limit, room := c.limit()
 		prefetch, wait := limit+ahead, idle
-		// Wait here if the prefetch window is full for a reason that Next cannot see: the channel's global prefetch, or
-		// unacked messages whose leases were revoked.
+		// Wait here if the prefetch window is full for a reason that the underlying queue consumer cannot see: the AMQP
+		// channel's global prefetch, or unacked messages whose leases were revoked.
 		if room == 0 && (limit < c.window || ahead == 0 && len(from.Outstanding()) < limit) {
 			found, err := c.awaitRoom()
 			if err != nil || c.life.Err() != nil {

@@ -54,14 +54,14 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 		p.Headers.Set("x-last-death-exchange", c.exchangeOf(from, queue))
 	}
 	p.Expiration = ""             // the TTL must not apply again
-	if headers.Get("CC") == nil { // earlier releases removed the CC header by setting it to null
+	if headers.Get("CC") == nil { // drop a null CC, which is how earlier releases marked the header as removed
 		p.Headers.Delete("CC")
 	}
 }
 
 func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Table {
 	text, _ := death.Get("at").(string)
-	at, _ := time.Parse(time.RFC3339, text) // Leat wrote this timestamp
+	at, _ := time.Parse(time.RFC3339, text) // cannot fail: Leat wrote this timestamp
 	return codec.Table{
 		{Name: "count", Value: countOf(death)},
 		{Name: "reason", Value: reasonOf(death)},
@@ -88,8 +88,9 @@ func isQuorum(queue commands.Declared) bool {
 	return attributesOf(queue.AMQP).Arguments["x-queue-type"] == "quorum"
 }
 
-// addDeliveryCount adds the x-delivery-count header of quorum queues. Until its first redelivery, a dead letter shows
-// how often it was rejected in quorum queues.
+// addDeliveryCount adds the x-delivery-count header of RabbitMQ's quorum queues, which counts earlier deliveries. On
+// the first delivery of a dead-lettered message, it is instead the number of times the message was rejected in quorum
+// queues.
 func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoing) {
 	count := int64(m.attempt - 1)
 	if count <= 0 {

@@ -139,7 +139,8 @@ func (c *connection) sourcesOf(ctx context.Context, name string) (sources []comm
 	return sources, err
 }
 
-// deleteUnlessUsed is deleteChannel for automatic deletions, where a channel in use is no error.
+// deleteUnlessUsed deletes a channel, but does not treat it as an error if the channel is still in use. It serves
+// automatic deletions.
 func (c *connection) deleteUnlessUsed(name string, only commands.Precondition) error {
 	if err := c.deleteChannel(name, only); !isCode(err, eventstore.ChannelInUse) {
 		return err

@@ -177,7 +177,7 @@ func (c *connection) propertiesOf(m *outgoing) []byte {
 	m.exchange = c.exchangeOf(m.publishedTo, m.from.queue)
 	m.addCauses()
 	list, err := c.encodeProperties(m)
-	if err != nil { // the headers come from another client, and AMQP cannot express them
+	if err != nil { // AMQP cannot express the publisher's headers, so deliver without them
 		c.server.Logger.Warn("send a message without its headers, which AMQP cannot express", "message", m.receipt.Message, "error", err)
 		m.headers = nil
 		list, _ = c.encodeProperties(m)

@@ -99,7 +99,7 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 	if err == nil && !created { // another client declared it first, perhaps with other arguments
 		return c.makeExchange(ctx, m, a)
 	}
-	if created && a.Internal { // publishers may have cached an earlier exchange with this name
+	if created && a.Internal { // clear the caches, where a non-internal exchange of this name may remain
 		for _, other := range c.server.list() {
 			other.forgetExchange(m.Exchange)
 		}
@@ -108,7 +108,8 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 }
 
 // restoreAlternate links an existing exchange to its alternate exchange. The link is missing if the alternate exchange
-// was declared without AMQP, or if an earlier release was interrupted between the two steps.
+// was not declared over AMQP, or if an earlier Leat release was interrupted between declaring the exchange and linking
+// it.
 func (c *connection) restoreAlternate(ctx context.Context, exchange commands.Declared) error {
 	alternate := attributesOf(exchange.AMQP).Fallback
 	may := func(channel string) bool { return c.server.Access.Check(c.user(), access.Configure, channel) == nil }
@@ -129,7 +130,7 @@ type binding struct {
 	source commands.Declared
 	target eventstore.ChannelID
 	spec   commands.LinkSpec
-	shown  commands.Match // the match with plain JSON values, as earlier releases stored it
+	shown  commands.Match // the link's match rule as earlier releases stored it, with plain JSON values
 }
 
 // binding resolves the source and destination of a binding, and checks the rights on both. If the queue is exclusive to

@@ -17,7 +17,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// session has the bytes of a client that opens a connection and publishes a message.
+// session returns the raw bytes that a client sends to open a connection and publish a message.
 func session(t *testing.T, heartbeat uint16) []byte {
 	t.Helper()
 	b := []byte("AMQP\x00\x00\x09\x01")

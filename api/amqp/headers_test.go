@@ -38,7 +38,8 @@ func TestHeadersExchangeComparesWholeValues(t *testing.T) {
 	}
 }
 
-// The broker has cached the routes of the exchange before the import changes how its headers are compared.
+// Importing RabbitMQ definitions makes an existing headers exchange compare whole header values, even if the broker has
+// already cached the exchange's routes.
 func TestImportedHeadersExchangeComparesWholeValues(t *testing.T) {
 	t.Parallel()
 	u := administer(t, start(t))

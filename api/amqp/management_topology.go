@@ -18,8 +18,9 @@ import (
 	"leat/eventstore/spec"
 )
 
-// direct is a channel without a socket. The management API changes the topology through it, and so has the permissions and
-// the rules of AMQP clients. It sends every method with NoWait, because there is nowhere to reply.
+// direct is an in-process AMQP channel with no socket. The management API changes the topology through it, so the same
+// permission checks and rules apply as for AMQP clients. It sends every method with NoWait, because there is nowhere to
+// send a reply.
 type direct struct{ *channel }
 
 func (s *Server) direct(ctx context.Context, user access.Identity, actor, vhost string) management.Topology {
@@ -111,7 +112,8 @@ func bindingArguments(b rabbitmq.Binding) (codec.Table, error) {
 	return argumentsFrom(text)
 }
 
-// argumentsFrom converts a JSON object, or null, that would fit into a frame.
+// argumentsFrom converts a JSON object, or null, to an AMQP argument table. It rejects input larger than the maximum
+// frame size.
 func argumentsFrom(text []byte) (codec.Table, error) {
 	if len(text) > mostFrame {
 		return nil, eventstore.NewError(eventstore.InvalidRequest, "The arguments have more than %d bytes.", mostFrame)

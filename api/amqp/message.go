@@ -26,7 +26,7 @@ const (
 	timestampHeader = "amqp-timestamp"
 	priorityHeader  = "amqp-priority"      // the published priority; a queue may apply a lower one
 	modeHeader      = "amqp-delivery-mode" // omitted for persistent messages
-	flagsHeader     = "amqp-flags"         // presence flags, if a property is empty or one with a default is absent
+	flagsHeader     = "amqp-flags"         // which properties were sent, if one was empty or one with a default was omitted
 )
 
 // textHeaders names the Leat headers that store AMQP's string properties, in the order of textProperties.
@@ -190,7 +190,7 @@ func storedHeaders(text []byte) (codec.Table, error) {
 	}
 	d, _ := decoders.Get().(*jsontext.Decoder)
 	defer decoders.Put(d)
-	d.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true)) // jsonb has no duplicates, and the check is costly
+	d.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true)) // skip the costly check for duplicate keys, which jsonb cannot have
 	value, err := fromJSON(d)
 	table, _ := value.(codec.Table)
 	return table, err

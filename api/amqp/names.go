@@ -24,8 +24,9 @@ func (c *connection) exchangeAt(name string) rabbitmq.Address {
 	return rabbitmq.Address{VHost: c.vhost, Name: name, Exchange: true}
 }
 
-// resolve looks up a queue or exchange that the user may see. With a notFound error, the result has the channel name to
-// create it under. A user who could not see that channel is denied access instead, so that existence is not revealed.
+// resolve looks up a queue or exchange that the user may see. If it does not exist, resolve returns a notFound error
+// along with the channel name under which to create it. A user who may not see the channel is denied access whether or
+// not it exists, so that its existence is not revealed.
 func (c *connection) resolve(ctx context.Context, at rabbitmq.Address) (found commands.Declared, err error) {
 	found, err = c.server.Commands.Resolve(ctx, at)
 	vhost := attributesOf(found.AMQP).VHost

@@ -26,8 +26,8 @@ func (p *publishing) targets(list []target) []target {
 }
 
 // wavesOf splits a batch into waves (parts stored one after another), so that each queue gets an AMQP channel's
-// messages in order. A channel starts a new wave when it switches exchanges, except for the targets in apart, which
-// share no queue with any other target.
+// messages in order. A channel starts a new wave when it switches exchanges. The apart map lists the publish targets
+// that need no new wave, because they share no queue with any other target.
 func wavesOf(batch []*publishing, apart map[target]bool) []wave {
 	type place struct {
 		wave     int
@@ -61,12 +61,12 @@ func wavesOf(batch []*publishing, apart map[target]bool) []wave {
 	return waves
 }
 
-// fewWaves is the number of waves (sequential writes of a batch) up to which writing them is cheaper than querying the
-// bindings to merge them.
+// fewWaves is the threshold for merging waves, the parts of a publish batch that are written one after another. With
+// this many or fewer, writing them separately is cheaper than querying the bindings to see which can be merged.
 const fewWaves = 2
 
-// plan splits a batch into waves, which are stored one after another. If the bindings cannot be read, it assumes that
-// all exchanges share queues.
+// plan splits a batch of publishes into groups (waves) that are stored one after another, so that messages for the same
+// queue stay in order. If the bindings cannot be read, it assumes that any two exchanges may route to the same queue.
 func (c *connection) plan(batch []*publishing) []wave {
 	waves := wavesOf(batch, nil)
 	if len(waves) <= fewWaves {

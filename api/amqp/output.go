@@ -34,7 +34,7 @@ func newOutput(conn net.Conn) *output {
 	return o
 }
 
-// send queues frames. It blocks while the unsent bytes exceed the limit most.
+// send queues frames for writing. It blocks while the number of unsent bytes exceeds the given limit.
 func (o *output) send(most int, frames func(b []byte) []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -123,7 +123,8 @@ func TestManagementKeepsNamesApart(t *testing.T) {
 		200 GET queues/%2F/%2F`)
 }
 
-// CSRF protection: a browser resends cached credentials automatically, and a broker without users requires none.
+// The management API rejects cross-site requests that make changes (CSRF). Authentication would not stop them: a
+// browser resends cached credentials automatically, and a broker without users requires none.
 func TestManagementRefusesChangesFromOtherSites(t *testing.T) {
 	t.Parallel()
 	u := tenant{broker: start(t), t: t}

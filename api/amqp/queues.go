@@ -45,8 +45,9 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 	return found, err
 }
 
-// adopt reports whether this connection declared an exclusive queue, and if so makes the queue end with it. It goes by
-// the stored attributes, because the response to the declaration may have been lost.
+// adopt reports whether this connection declared an exclusive queue, and if so registers the queue for deletion when
+// the connection closes. It reads the owner from the queue's stored attributes, because the database's response to the
+// declaration may have been lost.
 func (c *connection) adopt(queue commands.Declared) bool {
 	a := attributesOf(queue.AMQP)
 	if a.Connection != c.id {
@@ -64,8 +65,9 @@ type exclusiveQueue struct {
 	arguments map[string]any
 }
 
-// keepExclusive marks an exclusive queue as used, so that it lives as long as the connection. A queue with x-expires
-// must be used by the client instead, and is no longer tracked once it expires.
+// keepExclusive marks an exclusive queue as used, so that it lives as long as the connection. A queue with x-expires is
+// left alone, because only the client's own use may keep it alive. Once such a queue has expired, the connection stops
+// tracking it.
 func (c *connection) keepExclusive(channel string, queue exclusiveQueue) error {
 	d := rabbitmq.Declaration{Address: c.queueAt(c.queueName(channel)), Arguments: queue.arguments}
 	if d.Arguments["x-expires"] == nil && c.server.Access.VHost(c.vhost).Definition(d)["expires"] == nil {

@@ -8,9 +8,10 @@ import (
 	"leat/api/amqp/internal/codec"
 )
 
-// decodeProperties returns the properties of a stored message. Its JSON headers and content type are authoritative,
-// because a correction or a client of another protocol may have changed them and kept rawHeader. rawHeader only
-// supplies the exact AMQP form of values that are unchanged since the publish.
+// decodeProperties returns the AMQP properties of a stored message. The message may carry its original encoded
+// properties in a header (rawHeader), but a correction or a non-AMQP client may have changed the message since without
+// updating that header. So the JSON headers and content type are authoritative, and the original only supplies the
+// exact AMQP form of unchanged values.
 func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
 	exact, original, ok := readRaw(table)
 	if !ok {
@@ -35,8 +36,8 @@ func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
 	return exact
 }
 
-// readRaw returns the properties in rawHeader, and the JSON headers with which they were published. ok is false if that header
-// is absent or invalid.
+// readRaw decodes the original AMQP properties from the amqp-properties header. It also returns their JSON header form,
+// as stored at publish time. ok is false if that header is absent or invalid.
 func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bool) {
 	raw, ok := table.Get(rawHeader).(string)
 	if !ok {
@@ -59,7 +60,8 @@ func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bo
 	return p, original, err == nil
 }
 
-// follow overwrites the original AMQP value if its JSON form has changed since the publish.
+// follow replaces a property's original AMQP value with its current one if the property has been edited since the
+// publish. It detects an edit by comparing the values derived from the message's JSON form at publish time and now.
 func follow[T comparable](exact *T, then, now T) {
 	if now != then {
 		*exact = now

@@ -67,7 +67,7 @@ type source struct {
 	hurry   chan struct{} // closed to flush held-back acks; nil if there are none
 }
 
-// handle is a consumer of Leat, or a subscription to a stream.
+// handle is the broker-side object through which deliveries are settled: a queue consumer or a stream subscription.
 type handle interface {
 	free(d delivered) // frees a prefetch slot
 	settle(ctx context.Context, how how, list []settling) error
@@ -92,7 +92,8 @@ func (s *source) add(one settling) {
 	}
 }
 
-// ackTick is how often lingering acks are stored. All connections use the same ticks, so their acks share a transaction.
+// ackTick is how often the acks held back for batching are stored. All connections flush at the same instants, so their
+// acks share a transaction.
 const ackTick = 20 * time.Millisecond
 
 // flushAcks flushes the held-back acks without waiting for the next tick. The caller holds mu.

@@ -20,7 +20,7 @@ import (
 // request is one way to call a route.
 type request struct {
 	method, route, path, body string
-	endless                   bool // a successful response may never end
+	endless                   bool // a successful response may stream forever
 }
 
 type response struct {
@@ -31,7 +31,8 @@ type response struct {
 // absentName turns the channel names of the tenant "payroll" into names that do not exist.
 var absentName = strings.NewReplacer("salaries", "SALARIES", "raises", "RAISES", "taxes", "TAXES", "ledger", "LEDGER")
 
-// absent returns the same request for a nonexistent resource, if its path names another tenant's.
+// absent returns a copy of the request in which the name of another tenant's resource in the path is replaced by one
+// that does not exist.
 func (r request) absent() request {
 	if strings.Contains(r.path, "payroll") && !strings.Contains(r.path, "?") {
 		r.path = absentName.Replace(r.path)
@@ -86,7 +87,7 @@ func (s schema) is(name string) bool {
 	return s.Type == name || slices.Contains(names, any(name))
 }
 
-// isText reports whether the value could be a name.
+// isText reports whether the schema describes a free-form string, which could hold a channel name.
 func (s schema) isText() bool { return s.is("string") && s.Format == "" && s.Enum == nil }
 
 func (u tenant) document() (doc document) {
@@ -156,8 +157,9 @@ func pathsOf(route string, values map[string][]string) (paths []string) {
 	return paths
 }
 
-// requests returns calls of all routes for a member of the virtual host home, with reads first and deletions last. With
-// allBodies, each string field of a body names another tenant's channel once.
+// requests returns HTTP requests for every route, for a user whose virtual host is home, with reads first and deletions
+// last. If allBodies is set, each string field of a request body gets a variant in which it names another tenant's
+// channel.
 func (doc document) requests(home string, ids []string, allBodies bool) (all []request) {
 	prefix := strings.TrimPrefix(home+".", "/.")
 	queues, streams := []string{prefix + "salaries", "payroll.salaries"}, []string{prefix + "ledger", "payroll.ledger"}
@@ -195,8 +197,8 @@ func (doc document) requests(home string, ids []string, allBodies bool) (all []r
 
 var namelessParameters = []string{"asOf", "cursor", "from", "since", "ticket", "until"}
 
-// variants returns the requests for a path. Unless the path itself belongs to another tenant, they try the names in
-// each parameter and field.
+// variants returns the test requests for one method and path. They put the given channel names into each parameter and
+// body field in turn. A path that already names another tenant's resource gets a single request.
 func (doc document) variants(method, route, path string, names []string, allBodies bool) (all []request) {
 	op := doc.Paths[route][method]
 	r, bodies := request{strings.ToUpper(method), route, path, "", op.Responses["101"] != nil}, []string{""}

@@ -13,8 +13,8 @@ import (
 	"leat/api"
 )
 
-// trySockets opens each WebSocket with a token and with a ticket. For a foreign channel, the broker must close it as for one
-// that does not exist.
+// trySockets opens each WebSocket endpoint, once with a token and once with a single-use ticket. If the channel belongs
+// to another tenant, the broker must close the socket exactly as if the channel did not exist.
 func (u tenant) trySockets(doc document, user string) {
 	u.t.Helper()
 	tried := 0

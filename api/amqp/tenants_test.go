@@ -22,8 +22,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// marker is in everything that belongs to the virtual hosts payroll and classified. No request contains it, so no response to
-// a limited user may. Requests name only the channels of payroll.
+// marker is a canary string placed in all data of the virtual hosts "payroll" and "classified". Requests name only the
+// channels of "payroll" and never contain the marker, so finding it in a response to a restricted user proves a leak.
 const marker = "classified"
 
 const neighbours = `
@@ -68,8 +68,9 @@ func (u tenant) furnish(vhost, text string) []string {
 	return []string{waiting[0].MessageID.String(), link.ID.String()}
 }
 
-// Each kind of limited user tries every route of the HTTP API and the management API, every WebSocket, and every method of AMQP.
-// The requests are generated from the OpenAPI document, the table of routes and the codec, so they include what is added there.
+// No user can reach another tenant's data. Each kind of restricted user tries every route of the HTTP and management
+// APIs, every WebSocket, and every AMQP method. The requests are generated from the OpenAPI document, the route table
+// and the codec, so new routes and methods are covered automatically.
 func TestTenantsStayApart(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
@@ -193,7 +194,8 @@ func fillOwn(m codec.Method) {
 	}
 }
 
-// call sends a method on a new connection, and describes the replies. Messages in the user's own queue do not count.
+// call sends an AMQP method on a new connection, and returns the broker's replies as text. It leaves out basic.deliver,
+// which the user's own queue may send.
 func (u tenant) call(vhost string, m codec.Method) (replies string, refused bool) {
 	u.t.Helper()
 	data := []byte("AMQP\x00\x00\x09\x01")

@@ -67,7 +67,8 @@ func TestHungConsumers(t *testing.T) {
 	})
 }
 
-// testHungConsumers uses channels whose consumers share a prefetch limit; 0: none.
+// testHungConsumers tests the timeouts for consumers that do not settle their messages. shared is each AMQP channel's
+// global prefetch limit, or 0 for none.
 func testHungConsumers(t *testing.T, b broker, shared int) {
 	t.Helper()
 	timed, holding := fmt.Sprint("timed", shared), fmt.Sprint("held", shared)

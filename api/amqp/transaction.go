@@ -84,8 +84,9 @@ func (ch *channel) endUncommitted(list []settled) {
 	ch.uncommitted -= len(list)
 }
 
-// markReturned gives a requeued message precedence over waiting messages if its consumer's prefetch window was full
-// before the requeue. The caller holds mu.
+// markReturned flags the consumers that must get a requeued message before any other waiting message. These are the
+// queue consumers whose first settlement in the list is a requeue, and whose prefetch window was full before it. The
+// caller holds mu.
 func (ch *channel) markReturned(list []settled) {
 	first, count := map[*source]how{}, map[*source]int{}
 	for _, s := range list {
@@ -200,8 +201,8 @@ func (c *connection) requestsOf(ctx context.Context, parts []*txPart) ([]command
 	return requests, nil
 }
 
-// gonePart reports whether err means that the channel of a transaction's part was deleted or redeclared, and returns
-// that part's index in the named list.
+// gonePart reports whether err means that a channel used by a transaction was deleted or redeclared. It also returns
+// the index of the affected entry, parsed from the error's field path. list names the request's array in that path.
 func gonePart(err error, list string) (i int, gone bool) {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || e.Code != eventstore.ChannelNotFound && e.Code != eventstore.ReceiptUnknown {

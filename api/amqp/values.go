@@ -143,8 +143,8 @@ func comparedAs(value any) (as any, differs bool) {
 	return value, false
 }
 
-// mostCompared limits the size of a binary header that is stored a second time for matching. A larger header only
-// matches a binding of the same type.
+// mostCompared is the maximum size of a binary header value that is also stored in a normalized form, so that headers
+// exchanges can treat bytes and strings alike. A larger value matches only a binding value of the same type.
 const mostCompared = 4 << 10
 
 // fromJSON decodes the next JSON value as a value for an AMQP field table.

@@ -17,7 +17,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// tenant uses a broker with a token, or without one while it has no users.
+// tenant is a test client of a broker. It authenticates with a token, which may be empty while the broker has no users.
 type tenant struct {
 	broker
 	t     *testing.T
@@ -111,7 +111,8 @@ func TestVHostsAreNamespaces(t *testing.T) {
 	publish(t, shop, "", "orders", texts("shop")...)
 	require.Equal(t, []string{"root"}, bodiesOf(t, root, "shop.orders"))
 
-	// Channels with colliding names are declared first, but must not get the dead letters.
+	// First declare channels whose Leat names collide with the dead-letter exchange's. They must not be mistaken for
+	// it.
 	require.NoError(t, root.ExchangeDeclare("shop.dlx", "fanout", true, false, false, false, nil))
 	declare(t, shop, "dlx.exchange", nil)
 	require.NoError(t, shop.ExchangeDeclare("dlx", "fanout", true, false, false, false, nil))

@@ -27,8 +27,8 @@ func (c *Client) requestEvents(ctx context.Context, f EventsFilter) (*http.Respo
 	})
 }
 
-// StreamEvents returns all selected events while the server sends them. If it fails, also
-// after a part of the response, the last pair contains the error.
+// StreamEvents yields the events that match the filter as they arrive from the server. If the request fails, even
+// partway through the response, the iterator yields the error and stops.
 func (c *Client) StreamEvents(ctx context.Context, f EventsFilter) iter.Seq2[api.Event, error] {
 	return func(yield func(api.Event, error) bool) {
 		response, err := c.requestEvents(ctx, f)
@@ -121,7 +121,7 @@ func (e *brokenResponseError) Error() string { return "read events: " + e.err.Er
 
 func (e *brokenResponseError) Unwrap() error { return e.err }
 
-// lineCopy copies lines without changes.
+// lineCopy copies the lines of an NDJSON event response to a writer unchanged, and tracks the last event copied.
 type lineCopy struct {
 	to     io.Writer
 	buffer []byte
@@ -206,7 +206,8 @@ func endOfResponse(line []byte) error {
 	return end.Error
 }
 
-// positionOf parses the position that begins an event's JSON line. If there is none, it returns otherwise.
+// positionOf parses the log position at the start of an event's JSON line. If there is none, it returns the given
+// fallback.
 func positionOf(line []byte, otherwise domain.Position) domain.Position {
 	digits, ok := bytes.CutPrefix(line, []byte(`{"position":`))
 	if n := bytes.IndexByte(digits, ','); ok && n > 0 {

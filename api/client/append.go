@@ -26,7 +26,9 @@ func (c *Client) Append(ctx context.Context, stream, key string, expected int64,
 	return c.AppendIf(ctx, stream, key, expected, nil, messages...)
 }
 
-// AppendIf is Append for a decision that also depends on other keys of the stream, which must be at their versions.
+// AppendIf appends messages to a routing key of a stream, only if that key is at the expected version and every key in
+// the others map is at its given version. Use it when the messages depend on the state of several keys. It retries in
+// the same way as Append.
 func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int64, others map[string]int64, messages ...api.Message,
 ) (api.PublishResult, error) {
 	if err := wellFormed(messages...); err != nil {
@@ -59,8 +61,8 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 	case !refusedWith(err, domain.VersionConflict):
 		return result, &UnansweredError{err}
 	}
-	// If the stream's dedup window has passed, the conflict may come from our own earlier attempt, whose response was
-	// lost.
+	// If the stream's dedup window has passed, the version conflict may come from our own earlier attempt, whose
+	// response was lost. In that case, report the outcome as unknown.
 	ch, _, failed := retryUntilKnown(ctx, func() (api.Channel, error) { return c.Channel(ctx, stream) })
 	if failed != nil || ch.Policy == nil || time.Since(began) >= time.Duration(ch.Policy.DedupWindow) {
 		return result, &UnansweredError{lost}
@@ -69,7 +71,7 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 }
 
 const (
-	appendSilence = 45 * time.Second // the broker waits up to 30 s for a locked stream
+	appendSilence = 45 * time.Second // timeout per attempt; exceeds the broker's 30 s wait for a locked stream
 	repeatFor     = time.Minute
 )
 
@@ -103,20 +105,22 @@ var ErrHistoryTrimmed = errors.New("retention has removed a part of the key's hi
 
 // UpdateConfig configures UpdateWith. The zero value is valid.
 type UpdateConfig struct {
-	// Snapshot saves loading the messages up to its version. See LoadAfter.
+	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter.
 	Snapshot *Snapshot
-	// AllowTrimmed calls decide even if retention has removed part of the history.
+	// AllowTrimmed lets the update proceed even if retention has removed part of the key's history.
 	AllowTrimmed bool
-	// DedupID names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the
-	// first result, marked as Duplicate, without calling decide. It replaces the dedup IDs of the messages.
+	// DedupID is an idempotency key for the whole update, and replaces the dedup IDs of its messages. Repeating the
+	// update within the stream's dedupWindow returns the first result, marked as Duplicate, without running the
+	// callback again.
 	DedupID string
 }
 
-// Update loads a key and appends the messages that decide returns. After a version conflict it starts over,
-// until the context ends, so decide must have no side effects. Without messages, the result is empty.
+// Update loads a routing key's history, passes it to the decide callback, and appends the messages that the callback
+// returns. After a version conflict it starts over, until the context ends, so the callback must have no side effects.
+// If the callback returns no messages, the result is empty.
 //
-// It fails with ErrHistoryTrimmed instead of deciding on an incomplete history. Calling it again is safe after any
-// error but an *UnansweredError.
+// Update fails with ErrHistoryTrimmed rather than pass on an incomplete history. Calling it again is safe after any
+// error except an *UnansweredError.
 func (c *Client) Update(ctx context.Context, stream, key string, decide func(api.KeyPage) ([]api.Message, error)) (api.PublishResult, error) {
 	return c.UpdateWith(ctx, stream, key, UpdateConfig{}, func(h KeyHistory) ([]api.Message, error) { return decide(h.KeyPage) })
 }

@@ -12,8 +12,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// identity is a broker and the credentials for it. A handled message becomes an automatic cause only for the same
-// identity: its id means something else to another broker, and another user may not be allowed to name it.
+// identity is a broker's URL and the credentials for it. The message being handled is automatically recorded as the
+// cause of a publish only if both clients have the same identity: message ids are per broker, and another user may lack
+// the right to name that message as a cause.
 type identity struct {
 	url, token, tokenFile string
 	tls                   *tls.Config
@@ -25,11 +26,12 @@ type causesKey struct{}
 // contextCauses holds the message ids to record as the causes of messages published with a context.
 type contextCauses struct {
 	ids      []domain.MessageID
-	received *identity // the client that received the handled message; nil for explicit ids
+	received *identity // the client whose handler got the causing message; nil if set by WithCauses
 }
 
-// WithCauses returns a context that gives these causes to the messages that are published with it, unless they have a
-// CausedBy. It replaces the automatic cause of a handler's context, and without ids it removes that cause.
+// WithCauses returns a context that sets the given ids as the causes of messages published with it, unless they have
+// their own CausedBy. In a handler, this overrides the default cause, which is the message being handled. With no ids,
+// it removes that default.
 func WithCauses(ctx context.Context, ids ...domain.MessageID) context.Context {
 	return context.WithValue(ctx, causesKey{}, contextCauses{ids: slices.Clone(ids)})
 }
@@ -76,7 +78,8 @@ func (c *Client) withCauses(ctx context.Context, messages []api.Message) []api.M
 	return messages
 }
 
-// linesWithCauses is withCauses for NDJSON. It leaves malformed lines for the broker to refuse.
+// linesWithCauses adds the context's cause ids as the causedBy field of each NDJSON message that has none. It leaves
+// malformed lines unchanged, for the broker to reject.
 func (c *Client) linesWithCauses(ctx context.Context, lines []byte) []byte {
 	causes := c.Causes(ctx)
 	if len(causes) == 0 {

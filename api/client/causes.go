@@ -30,7 +30,7 @@ func (c *Client) Flow(ctx context.Context, id domain.MessageID, f FlowFilter) (a
 // ObservedFlowsFilter selects pairs of channels in which messages of one have caused messages of the other.
 type ObservedFlowsFilter struct {
 	Channel string    // only flows from or to this channel; "" selects all
-	Since   time.Time // counts from the beginning of this day in UTC; zero is 7 days ago
+	Since   time.Time // count from the start of the given day, in UTC; default: 7 days ago
 }
 
 // ObservedFlows returns the pairs of channels that are connected by message causes.

@@ -148,7 +148,7 @@ type request struct {
 	query       url.Values
 	body        any // a wire type, or nil for no body
 	raw         []byte
-	contentType string // content type of raw
+	contentType string // content type of the raw body
 	headers     http.Header
 	accept      string
 	also        int // an additional HTTP status that counts as success

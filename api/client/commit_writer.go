@@ -17,7 +17,8 @@ const (
 	// A busy subscription commits when the wall clock passes a multiple of commitTick. So the commits of many
 	// subscriptions reach the server together, and share a transaction.
 	commitTick = 25 * time.Millisecond
-	// ackGap is the least time between acks that count as commits, so that a busy subscription sends one for many messages.
+	// ackGap is the minimum interval between acks in auto-commit mode, so that a busy subscription sends one ack for
+	// many messages.
 	ackGap = 5 * time.Millisecond
 	// longTime is the duration given to an idle timer.
 	longTime = time.Hour
@@ -137,8 +138,8 @@ func (p *commitWriter) write(last bool) (frame any, wait time.Duration) {
 	return frame, 0
 }
 
-// commit adds commit frames, unless earlier commits wait for a response. It returns how long
-// to wait.
+// commit queues frames for the offset commits that are due, unless earlier commits still await a response. It returns
+// how long to wait before trying again.
 func (p *commitWriter) commit(last bool) (wait time.Duration) {
 	if !p.s.commits() || len(p.unconfirmed) > 0 {
 		return longTime
@@ -157,7 +158,8 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 	return longTime
 }
 
-// beyond yields each partition lease for which this connection has handled messages past the offset given in others.
+// beyond yields each partition lease whose handled messages extend past its offset in the given map, together with the
+// offset that follows those messages.
 func (p *commitWriter) beyond(others offsets) iter.Seq2[domain.Lease, domain.Offset] {
 	return func(yield func(domain.Lease, domain.Offset) bool) {
 		for by, next := range p.s.done {

@@ -15,15 +15,15 @@ type ConfigurationOptions struct {
 	Force bool // delete even if messages are lost
 }
 
-// Configuration returns a configuration that declares everything as it is now, or at the moment of AsOf.
-// Only administrators get the users.
+// Configuration exports the broker's current configuration, or a past one if the client was created with AsOf. Users
+// are included only for administrators.
 func (c *Client) Configuration(ctx context.Context) (api.Configuration, error) {
 	return call[api.Configuration](ctx, c, request{method: http.MethodGet, path: []string{"v1", "config"}})
 }
 
 // RevisionsFilter selects entries of the configuration history. A zero field does not restrict the selection.
 type RevisionsFilter struct {
-	Channel string // channels of this name, with their links, relays, mirrors and schedules
+	Channel string // only changes to this channel name and its links, relays, mirrors and schedules
 	Kind    string // channel, link, relay, mirror, schedule, user, token or config
 	Actor   string // a user or client
 	Cursor  string // NextCursor of the previous page

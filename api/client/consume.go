@@ -115,8 +115,8 @@ func (c *Client) Consume(ctx context.Context, queue string, config ConsumeConfig
 	})
 }
 
-// BatchError is the result of a batch handler that decides about each message separately. It
-// has one element for each message. Each is a result as the handler of Consume returns it.
+// BatchError lets a batch handler return a separate result for each message, in the order of the batch. Each element
+// means the same as the result of a Consume handler: nil acks the message, for example.
 type BatchError []error
 
 // Error lists the results of the messages.

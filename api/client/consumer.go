@@ -43,7 +43,7 @@ type consumer struct {
 	// may bring more messages with these keys.
 	failedKeys map[string]bool
 	delivery   string
-	returning  int // prefetched messages released for waiting too long, until the server confirms it
+	returning  int // unconfirmed releases of prefetched messages that waited too long for a handler
 }
 
 // held is a message that the consumer has taken and not settled.
@@ -56,9 +56,9 @@ type held struct {
 	returned bool // released because it waited too long for a handler; counted in consumer.returning
 	received time.Time
 	renewed  time.Time
-	// until is when the lease may expire, in Unix nanoseconds, because the monotonic clock stops while a machine is
-	// suspended. After that, a handler starts only once the broker confirms an extension, so a wrong clock costs just
-	// that round trip.
+	// until is the earliest time at which the lease may expire. It is wall-clock time in Unix nanoseconds, because the
+	// monotonic clock stops while a machine is suspended. Once it has passed, a handler starts only after the broker
+	// confirms a lease extension, so a wrong clock costs just that round trip.
 	until  atomic.Int64
 	cancel context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
 }
@@ -204,8 +204,8 @@ func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*
 	return ours, deliveries, k.reportDue(ours)
 }
 
-// settle adds the handler's result to the outbox. If a handler fails after the consumer
-// began to stop, the message is released: the stop may be the cause of the error.
+// settle queues an ack, nack or release for sending, according to the handler's result. If a handler fails after the
+// consumer began to stop, the message is released, because stopping may have caused the error.
 func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -279,8 +279,8 @@ func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	return k.sessions
 }
 
-// end handles a closed connection, whose messages the server releases. If the server announced the close, messages that
-// it knows to be in handlers keep their leases until these expire.
+// end cleans up after a closed connection. The server releases that connection's messages, with one exception: if it
+// announced the close, messages that were reported as being handled keep their leases until those expire.
 func (k *consumer) end(announced bool, lease time.Duration) {
 	waiting := k.lanes.drop(func(*held) bool { return true })
 	k.mu.Lock()
@@ -338,7 +338,7 @@ func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Dur
 	for i := range deliveries {
 		h := &held{delivery: deliveries[i], session: session, received: now, renewed: now}
 		left := lease
-		if !h.delivery.LeaseUntil.IsZero() { // the network or a suspended process may have delayed the frame
+		if !h.delivery.LeaseUntil.IsZero() { // a slow network or a suspended process may have used up part of the lease
 			left = min(left, h.delivery.LeaseUntil.Sub(now))
 		}
 		if h.until.Store(now.Add(left).UnixNano()); left < lease/2 {
@@ -367,7 +367,7 @@ func deliveryOf(h *held) string {
 	return delivery
 }
 
-// stale returns the messages whose leases were renewed longer than age ago.
+// stale returns the messages whose leases have not been renewed for the given duration, and marks them as renewed now.
 func (k *consumer) stale(session int, age time.Duration) (list []*held) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -45,7 +45,7 @@ type DeadLetterGroupsFilter struct {
 	DeadLettersFilter // its Cursor and NoPayload fields are ignored
 	Queue             string
 	ByKey             bool // whether to divide the groups by routing key
-	ByClass           bool // whether to join the groups of an error class; ByKey overrides it
+	ByClass           bool // merge the groups that have the same error class; ignored if ByKey is set
 }
 
 // DeadLetterGroups counts the dead letters of all queues by queue and reason, the largest

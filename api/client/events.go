@@ -55,7 +55,7 @@ type EventsFilter struct {
 	Actor        string
 	RoutingKey   *string // for message.published and other events with a routing key; nil means any key
 	DedupID      string  // selects message.published events with this dedup id
-	Kept         bool    // include events that retention has preserved from before the log's start
+	Kept         bool    // include the events that retention preserved when it trimmed the log
 	Backwards    bool    // newest events first
 	Follow       bool    // for StreamEvents and CopyEvents: continue with new events
 	Cursor       string  // NextCursor of the previous page, in the same direction

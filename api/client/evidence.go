@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Checkpoint returns the last signed checkpoint of the log's Merkle tree. since is the tree size of an older
-// checkpoint, or 0.
+// Checkpoint returns the last signed checkpoint of the log's Merkle tree. To also get a consistency proof from an older
+// checkpoint, set since to that checkpoint's tree size; otherwise pass 0.
 func (c *Client) Checkpoint(ctx context.Context, since int64) (api.LogCheckpoint, error) {
 	return call[api.LogCheckpoint](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "checkpoint"}, query: sinceQuery(since)})
 }

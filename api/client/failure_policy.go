@@ -15,8 +15,9 @@ import (
 
 var errNoFailurePolicy = errors.New("ReportFailures needs a point, commits, and a Concurrency of 1")
 
-// errAssignmentLost says that a message is no longer this reader's: the point was reset, or another member has its partition.
-// The server refuses its commit too, so it can count as handled.
+// errAssignmentLost means that a message is no longer assigned to this reader: the replication point was reset, or
+// another group member has its partition. The client can safely treat the message as handled, because the server would
+// reject a commit of its offset.
 var errAssignmentLost = errors.New("the message was withdrawn")
 
 // ReportFailure reports a failed attempt to handle a subscription's message. All earlier messages must have been
@@ -55,8 +56,9 @@ type failurePolicy struct {
 	s      *subscription
 	handle batchHandler
 	ending <-chan struct{}
-	// revoked holds the partition or point assignments that this reader has lost, according to the server. Their
-	// buffered messages are dropped, so that they do not overtake the failed message.
+	// revoked holds the partitions or replication points that, according to the server, are no longer assigned to this
+	// reader. Their buffered messages are dropped, so that they do not overtake an earlier message whose handler
+	// failed.
 	revoked map[assignment]bool
 }
 
@@ -69,7 +71,7 @@ type assignment struct {
 // batch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
 func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 	withdrawn := p.s.withdrawal()
-	defer delete(p.revoked, assignment{}) // an older server's assignments all look alike, so revoke them for this batch only
+	defer delete(p.revoked, assignment{}) // older servers do not identify assignments, so a revocation lasts one batch
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
@@ -96,7 +98,8 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 
 func (p failurePolicy) isRevoked(m Message) bool { return p.revoked[assignment{m.Lease, m.Generation}] }
 
-// one calls the handler until it succeeds, or the point has given up on the message.
+// one retries the handler on a single message until it succeeds, or the replication point's failure policy gives up on
+// the message.
 func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan struct{}) error {
 	for wait := (backoff{}); ; {
 		select {

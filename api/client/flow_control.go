@@ -17,7 +17,7 @@ type stall struct {
 	changed  chan struct{}
 	timer    *time.Timer
 	busy     atomic.Int32
-	overdue  atomic.Bool // the timer has fired since a handler last returned
+	overdue  atomic.Bool // all handlers were busy until the stall timer fired, and none has returned since
 }
 
 func newStall(handlers int, changed chan struct{}) *stall {
@@ -108,7 +108,8 @@ func (k *consumer) revoke(receipts []string) {
 	signal(k.changed)
 }
 
-// blockKey keeps later frames of a FIFO delivery from overtaking a message that is redelivered. The caller holds mu.
+// blockKey marks the routing key of a FIFO message that will be redelivered as failed. A delivery can span several
+// frames, and messages with that key in its later frames must not overtake this one. The caller holds mu.
 func (k *consumer) blockKey(h *held) {
 	if k.fifo && deliveryOf(h) == k.delivery {
 		k.failedKeys[h.delivery.RoutingKey] = true

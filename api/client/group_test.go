@@ -137,7 +137,7 @@ func (g *group) shared(names ...string) {
 	}, timeout, time.Millisecond, "%v", names)
 }
 
-// commits returns the ends of each partition's commits from the log.
+// commits returns, for each partition, the offset recorded by each of its commit events in the log.
 func (g *group) commits() (ends [groupPartitions][]int) {
 	g.Helper()
 	filter := client.EventsFilter{Channel: "s", Kinds: []eventstore.Kind{eventstore.PointCommitted}}

@@ -31,7 +31,8 @@ func safely(do func() error) (err error) {
 	return err
 }
 
-// keepRunning runs a loop in a goroutine, and in a new one if a handler ends that goroutine.
+// keepRunning runs loop in a goroutine, and restarts it in a new one if a handler ends that goroutine with
+// runtime.Goexit.
 func keepRunning(workers *sync.WaitGroup, loop func()) {
 	workers.Go(func() {
 		returned := false

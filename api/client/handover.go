@@ -50,7 +50,8 @@ func (s *subscription) reach(by domain.Lease) domain.Offset {
 	return s.done[by]
 }
 
-// appendHandovers adds a handover frame for each revoked partition that has no running handler. The caller holds mu.
+// appendHandovers adds a handover frame for each revoked partition that has no running handler. The frame tells the
+// server that another group member can now take over the partition. The caller holds mu.
 func (s *subscription) appendHandovers(frames []any) []any {
 	for by, next := range s.handovers {
 		if slices.ContainsFunc(s.entries, func(e entry) bool {

@@ -15,8 +15,9 @@ import (
 type Snapshot struct {
 	Version int64
 	State   any
-	// Basis is the opaque token returned with the history from which the state was derived. Without it, the snapshot is
-	// ignored if it might predate an erasure in the key, a restore, or a recreation of the stream.
+	// Basis is an opaque token that lets the broker check that the snapshot is still valid. Copy it from the key
+	// history from which State was derived. Without it, the snapshot is ignored if it might predate an erasure of the
+	// key's messages, a restore, or a recreation of the stream.
 	Basis string `json:",omitempty"`
 }
 
@@ -40,8 +41,8 @@ func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64
 	return c.loadPages(ctx, stream, key, version, nil, "")
 }
 
-// loadPages joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the
-// append with the dedup ID.
+// loadPages fetches a routing key's history, from a version or after a snapshot, and merges the pages. It stops early
+// if the broker reports that an append with the given dedup ID is already stored.
 func (c *Client) loadPages(ctx context.Context, stream, key string, version int64, snapshot *Snapshot, dedupID string) (all api.KeyPage, err error) {
 	for from := version; ; {
 		first, v := from == version, url.Values{"limit": {"1000"}}

@@ -14,8 +14,8 @@ type lanes[T any] struct {
 	behind map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
 	closed bool
 	alone  func(T) bool // reports whether an item needs a batch of its own; may be nil
-	// unsure reports whether an item is blocked, which also blocks the items behind it; may be nil. Call wake when it
-	// is unblocked.
+	// unsure, if not nil, reports whether an item must not be given to a worker yet, for example because its lease may
+	// have expired. Such an item also blocks those behind it. Call wake once it may proceed.
 	unsure func(T) bool
 }
 
@@ -146,11 +146,11 @@ func (l *lanes[T]) drop(match func(T) bool) (dropped []T) {
 			l.follow(first.key)
 		}
 	}
-	l.more.Broadcast() // a blocked item may have been removed from the front
+	l.more.Broadcast() // wake the workers: a removed item may have been blocking those behind it
 	return dropped
 }
 
-// close makes next return in all workers.
+// close wakes all workers that are waiting for items, and tells them that no more will come.
 func (l *lanes[T]) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -32,8 +32,8 @@ func (c *Client) TakeOverArchive(ctx context.Context) error {
 	return err
 }
 
-// LogTransactions returns the first and last positions of transactions in a range of the log. The log must not be split
-// between them.
+// LogTransactions returns the first and last positions of transactions in a range of the log. Callers that split the
+// log need them to avoid cutting through a transaction.
 func (c *Client) LogTransactions(ctx context.Context, from, to domain.Position) (api.LogTransactions, error) {
 	query := url.Values{"from": {from.String()}, "to": {to.String()}}
 	return call[api.LogTransactions](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "transactions"}, query: query})

@@ -10,9 +10,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// decodeMessages decodes a frame of messages, the most frequent frame. It reads the
-// server's usual form itself, and uses encoding/json for any other form. The messages share
-// the memory of the frame.
+// decodeMessages decodes a MessagesFrame, the most frequent kind of frame. It has a fast path for the JSON layout that
+// the server normally writes, and falls back to encoding/json. The returned messages share memory with data.
 func decodeMessages(data []byte) (api.MessagesFrame, error) {
 	s := scanner{rest: data}
 	if frame, ok := s.frame(); ok {
@@ -21,7 +20,7 @@ func decodeMessages(data []byte) (api.MessagesFrame, error) {
 	return decode[api.MessagesFrame](data)
 }
 
-// scanner reads JSON of a known form. It fails if the form is another one.
+// scanner is a fast parser for JSON with a fixed, known layout. It fails on any other layout.
 type scanner struct{ rest []byte }
 
 func (s *scanner) frame() (frame api.MessagesFrame, ok bool) {
@@ -109,7 +108,7 @@ func (s *scanner) causes() (ids []domain.MessageID, ok bool) {
 	}
 }
 
-// knownType avoids a copy of the most frequent content type.
+// knownType converts a content type to a string, without allocating in the most common case, JSON.
 func knownType(text []byte) string {
 	if string(text) == api.ContentJSON {
 		return api.ContentJSON

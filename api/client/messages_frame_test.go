@@ -15,7 +15,7 @@ import (
 	"leat/migrations/fuzztest"
 )
 
-// decodeMessages reads the server's form without encoding/json, with the same result.
+// The fast parser in decodeMessages reads the frames that the server writes, with the same result as encoding/json.
 func TestDecodeMessages(t *testing.T) {
 	t.Parallel()
 	var messages []*eventstore.StreamMessage

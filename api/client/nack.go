@@ -70,8 +70,8 @@ func WithClass(class string, err error) error {
 	return nack
 }
 
-// nackError returns a copy of the NackError in err, so that the functions above can be
-// combined in any order.
+// nackError returns a copy of the NackError in err, or a new one that wraps err. This lets helpers such as WithClass
+// and Discard be nested in any order.
 func nackError(err error) *NackError {
 	if inner, ok := errors.AsType[*NackError](err); ok {
 		nack := *inner

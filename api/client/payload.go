@@ -42,8 +42,9 @@ func Encode(value any, contentType string) (api.Message, error) {
 	return m, nil
 }
 
-// Decode is the reverse of Encode. A *[]byte gets the raw payload. A *any gets a JSON value with json.Number for
-// its numbers, a string, or bytes. Returned by a handler, the error has the class PayloadError.
+// Decode unmarshals a message's payload into the given pointer, reversing Encode. A *[]byte receives the raw payload. A
+// *any receives a string, bytes, or a JSON value whose numbers are json.Number. If a handler returns Decode's error,
+// the failure gets the error class PayloadError.
 func Decode(content api.Content, into any) error {
 	raw := content.Bytes()
 	text := bytes.TrimPrefix(raw, []byte("\uFEFF"))
@@ -86,7 +87,7 @@ func headerOf(content api.Content, name string) (value any) {
 	return value
 }
 
-// withHeaders returns a JSON object of headers with some more.
+// withHeaders returns a copy of a JSON object of headers, with the additional headers merged in.
 func withHeaders(given json.RawMessage, more map[string]string) (json.RawMessage, error) {
 	var own map[string]json.RawMessage
 	if len(given) > 0 {

@@ -29,9 +29,9 @@ func (c *Client) CommitPoint(ctx context.Context, stream, point string, commit a
 	return call[api.Point](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "commit"), body: commit})
 }
 
-// Commit records that a message of a subscription was processed, with all earlier ones of its partition.
-// It is for subscriptions with NoCommit. Repeating it, or committing an earlier message, changes nothing.
-// Neither does a message that was delivered before a reset of the point. The error is point_taken if another reader has taken over.
+// Commit records that a subscription's message and all earlier ones in its partition were processed. It is for
+// subscriptions that turn off automatic commits with NoCommit. It does nothing if the message is already committed, or
+// was delivered before a reset of the replication point. The error is point_taken if another reader has taken over.
 func (c *Client) Commit(ctx context.Context, stream, point string, m Message) error {
 	_, err := c.CommitPoint(ctx, stream, point, m.PointCommit())
 	if refusedWith(err, domain.CommitBehind) || refusedWith(err, domain.PointMoved) {

@@ -75,8 +75,8 @@ func TestSubscribeAfterLateConnection(t *testing.T) {
 	require.NoError(t, <-ended)
 }
 
-// A subscription acks each message, but the broker rarely commits. It flushes when a client waits for the point, and at
-// the end.
+// A subscription acks each message, but the broker batches these acks into few offset commits. It flushes them when a
+// client waits for the replication point, and when the subscription ends.
 func TestAutomaticCommitsAreFew(t *testing.T) {
 	t.Parallel()
 	c := setup(t)

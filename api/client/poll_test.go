@@ -22,7 +22,8 @@ func TestAckAndPoll(t *testing.T) {
 	broker, err := url.Parse(startBroker(t))
 	require.NoError(t, err)
 	forward := httputil.NewSingleHostReverseProxy(broker)
-	// An older broker rejects the ack field in the same way as this broker rejects any unknown field.
+	// To simulate an older broker, which does not know the ack field, the proxy renames it to a field that this broker
+	// does not know.
 	for name, c := range map[string]struct {
 		field    string
 		requests int64

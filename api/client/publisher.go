@@ -91,7 +91,7 @@ type Publisher struct {
 	running int
 	closed  bool
 	flying  map[string]*flight // the in-flight batch of each routing key
-	paused  map[string]bool    // the keys that wait for their next attempt
+	paused  map[string]bool    // routing keys that are backing off before a retry
 	pause   time.Duration      // current backoff of the paused keys; reset when one makes progress
 }
 

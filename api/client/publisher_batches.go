@@ -62,9 +62,9 @@ func (p *Publisher) begin(ctx context.Context, f *flight, batch []*publication) 
 	return ready
 }
 
-// send makes one request, and gives their results to the callers. After an error, no caller
-// has a result. If the server refuses a batch, it has stored no message of it. Then send
-// repeats the request with partial, so that each message succeeds or fails separately.
+// send publishes a batch and passes each message's result to its caller. If it returns an error, no caller has received
+// a result. If the server rejects the batch, none of it was stored, so send repeats the request with partial=true to
+// let each message succeed or fail separately.
 func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, partial bool) error {
 	request := Batch{Messages: make([]api.Message, len(batch)), Partial: partial}
 	for i, m := range batch {

@@ -13,7 +13,7 @@ import (
 type flight struct {
 	batch     []*publication
 	postponed []*publication  // requeued when the batch completes
-	blocked   map[string]bool // routing keys of the postponed messages
+	blocked   map[string]bool // routing keys of the messages set aside for a retry
 }
 
 // postpone sets messages aside for a retry after a backoff, during which other keys proceed.
@@ -72,7 +72,7 @@ func (p *Publisher) take() *flight {
 	return f
 }
 
-// land completes an in-flight batch, and pauses the keys of its postponed messages.
+// land completes an in-flight batch. Messages that must be retried later are requeued, and their routing keys back off.
 func (p *Publisher) land(ctx context.Context, f *flight) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -241,7 +241,7 @@ func TestPublisherBadMessages(t *testing.T) {
 	require.EqualValues(t, 200-len(bad), channel.Counts.Ready)
 }
 
-// After the end of its context, a caller knows whether its message may be stored.
+// When a caller's context ends, the error from Publish tells it whether its message may have been stored.
 func TestPublisherContext(t *testing.T) {
 	t.Parallel()
 	release := make(chan struct{})

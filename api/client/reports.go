@@ -12,20 +12,21 @@ const (
 	// reportBurst is the burst size of the rate limit on WorkingFrames, which tell the server which messages are in
 	// handlers.
 	reportBurst = 100
-	// reportEvery is the refill interval of the rate limit on reports of running handlers, and so how often a busy
-	// consumer sends one.
+	// reportEvery is how often a busy consumer tells the server which messages are being handled. It is the refill
+	// interval of the rate limit on those reports.
 	reportEvery = 100 * time.Millisecond
 )
 
-// reports tells the server which messages are in handlers, so that a crash counts only for those. A frame
-// before each handler would halve the throughput of fast ones, so a busy consumer omits most of them. If such
-// a message crashes it, the server marks its next delivery as Suspect, and that one is reported.
+// reports tells the server which messages are being handled, so that a consumer crash counts as a failed attempt only
+// for those. Sending a frame before every handler call would halve the throughput of fast handlers, so a busy consumer
+// skips most reports. If an unreported message crashes the consumer, the server marks its next delivery as Suspect, and
+// such deliveries are always reported.
 //
 // The consumer's mu protects the fields.
 type reports struct {
 	sock     *socket // nil without a connection, or if the server takes no reports
 	credit   int
-	finished []string // receipts reported as in progress whose handlers have returned, perhaps not settled yet
+	finished []string // receipts reported as in progress whose handlers have since returned; may be unsettled
 	watching bool
 }
 
@@ -75,7 +76,8 @@ func (k *consumer) watch() {
 	})
 }
 
-// sendReport writes a WorkingFrame for the candidates that are in handlers. It calls candidates with mu held.
+// sendReport sends a WorkingFrame, which tells the server which messages handlers have started and finished. The
+// candidates callback lists the messages that may have started, and is called with mu held.
 func (k *consumer) sendReport(candidates func() []*held) {
 	k.reporting.Lock()
 	defer k.reporting.Unlock()

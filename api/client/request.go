@@ -63,7 +63,8 @@ func (c *Client) Request(ctx context.Context, channel string, m api.Message, con
 	return c.awaitReply(ctx, queue, id)
 }
 
-// declareReplies declares a reply queue once. A user without that right may use one that exists.
+// declareReplies declares a reply queue, once per client. It ignores a permission error, because a user who may not
+// declare the queue may still use an existing one.
 func (c *Client) declareReplies(ctx context.Context, queue string) error {
 	if _, known := c.replies.Load(queue); known {
 		return nil

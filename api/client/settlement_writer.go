@@ -36,7 +36,7 @@ type settlementWriter struct {
 	unconfirmed map[int64]settlement // waiting for a response, by frame id
 	extensions  map[int64]extension  // waiting for a response, by frame id
 	notBefore   time.Time            // earliest retry of a rejected settlement
-	paused      *bool                // whether the server was last asked to pause or resume deliveries; nil before the first time
+	paused      *bool                // last state requested: true to pause deliveries, false to resume; nil if none yet
 }
 
 // extension is a pending request to extend leases, with their earliest expiry if the server grants it.
@@ -218,7 +218,7 @@ func (c *settlementWriter) settled(frame api.SettledFrame) {
 	c.k.failed(frame.Failed, settling)
 	if e, ok := c.extensions[frame.ID]; ok {
 		delete(c.extensions, frame.ID)
-		for _, h := range e.held { // failed extensions were marked as lost above
+		for _, h := range e.held { // messages whose lease extension failed were already marked as lost
 			h.until.Store(e.until.UnixNano())
 		}
 		c.k.lanes.wake()

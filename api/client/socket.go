@@ -46,8 +46,8 @@ type socket struct {
 // keptBuffer is the largest read buffer that a socket reuses for its next frame.
 const keptBuffer = 1 << 20
 
-// dial opens a connection. The connection ends when the server has been silent for this
-// long.
+// dial opens a WebSocket. The silence parameter is its idle timeout: the connection is closed if the server sends
+// nothing for that long.
 func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*socket, error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeWithin)
 	defer cancel()
@@ -90,7 +90,7 @@ func refused(r request, response *http.Response, err error) error {
 	}
 }
 
-// read waits for a frame. The caller may keep it.
+// read waits for the next frame and returns a copy of it, which the caller may retain.
 func (s *socket) read() ([]byte, error) {
 	// Read without a cancellable context: on cancellation, the WebSocket library would close the connection without a
 	// close code.

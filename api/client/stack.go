@@ -19,7 +19,7 @@ func stackOf(err error) string {
 		cause := todo[0]
 		todo = append(causesOf(cause), todo[1:]...)
 		switch cause := cause.(type) { //nolint:errorlint // this loop unwraps the chain itself
-		case nil, *NackError: // a NackError only selects the action
+		case nil, *NackError: // left out of the trace: a NackError only says how to settle the message
 		case *panicError:
 			lines, detailed = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.stack)), true
 		default:
@@ -35,7 +35,7 @@ func stackOf(err error) string {
 
 // causesOf returns the errors that err wraps directly.
 func causesOf(err error) (causes []error) {
-	defer func() { _ = recover() }() // a cause may be a nil pointer
+	defer func() { _ = recover() }() // Unwrap may panic if err is a typed nil pointer
 	switch err := err.(type) {       //nolint:errorlint // one step of the chain
 	case interface{ Unwrap() error }:
 		return []error{err.Unwrap()}

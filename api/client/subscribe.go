@@ -75,9 +75,9 @@ type SubscribeConfig struct {
 	OnAssigned   func(partitions []int)
 	OnLost       func(err error, retryIn time.Duration)
 
-	// ReportFailures applies the point's failure policy to handler errors: the message is retried after the point's
-	// backoff, until the point parks it or stops. Only a stop ends the subscription. It requires a point, commits, and
-	// a Concurrency of 1.
+	// ReportFailures applies the replication point's failure policy to handler errors. A failed message is retried with
+	// backoff until the policy parks it in a queue or stops the point. Only the latter ends the subscription. It
+	// requires that Point is set, NoCommit is not, and Concurrency is 1.
 	ReportFailures bool
 	// OnPaused gets the reason when the point is paused or stopped, and "" when it delivers again. It must
 	// return soon. Default: the client logs this with slog.Default().
@@ -208,7 +208,7 @@ func (s *subscription) request() request {
 	setNumber(query, "epoch", int64(s.config.Epoch))
 	if s.epoch != 0 {
 		setNumber(query, "epoch", int64(s.epoch))
-		query.Set("from", s.received.String()) // resume here; with a replication point, the offset only detects a restore that lost it
+		query.Set("from", s.received.String()) // resume offset; with a point, used only to detect messages lost in a restore
 	}
 	set(query, "point", s.config.Point)
 	setNumber(query, "partitions", int64(s.config.Partitions))

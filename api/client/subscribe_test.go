@@ -414,7 +414,8 @@ func TestSubscribeCommitsRarely(t *testing.T) {
 	require.EqualValues(t, 110, r.stream.Committed("p"))
 }
 
-// A busy subscription commits at most every 25 ms, and its last commit needs no further message.
+// A busy subscription commits at most every 25 ms. A commit held back by that limit is still sent, even if no further
+// message arrives.
 func TestBusySubscriptionMergesCommits(t *testing.T) {
 	t.Parallel()
 	r := newRiver(t)

@@ -34,17 +34,18 @@ type subscription struct {
 	sessions   int             // number of connections so far
 	generation domain.Position // the point's generation, which a reset changes
 	reader     domain.Reader
-	paused     string // why the point is paused; only the connection's reader uses it
+	paused     string // why the point is paused; used only by the goroutine that reads the socket
 	group      bool
 	member     string
 	leases     []domain.Lease // partitions assigned to this group member
-	// handover is set if the server expects a HandoverFrame for each revoked lease. handovers holds those leases, each
-	// with the offset that it will reach once its running handlers return.
+	// handover is set if the server expects a HandoverFrame, by which a group member gives up a partition whose lease
+	// was revoked. handovers maps each such lease to the offset that its partition will reach once the running handlers
+	// return.
 	handover  bool
 	handovers offsets
 
-	// entries holds the received messages in arrival order. s.first is the number of entries[0], and entries numbered
-	// s.taken or higher are waiting for a handler.
+	// entries holds the received messages in arrival order, each identified by a running sequence number. s.first is
+	// the sequence number of entries[0], and s.taken that of the first entry still waiting for a handler.
 	entries      []entry
 	first, taken int
 	// received is the offset after the last received message. It applies only outside a consumer group.
@@ -54,9 +55,10 @@ type subscription struct {
 	// only key is the zero lease.
 	done    map[domain.Lease]domain.Offset
 	handled int // number of handled messages
-	told    int // value of handled at the last ack or commit
-	// since is the number of the first connection after the point was last reset; entries from earlier connections are
-	// ignored. confirmed is the offset after the last confirmed commit.
+	told    int // number of handled messages as of the last ack or commit
+	// The since field is the sequence number of the first connection after the replication point was last reset.
+	// Messages received on earlier connections are ignored. The confirmed field is the offset after the last commit
+	// that the server confirmed.
 	since     int
 	confirmed domain.Offset
 	withdrawn chan struct{} // closed when a reset invalidates the received messages
@@ -270,8 +272,8 @@ func (s *subscription) work(ctx context.Context, stop context.CancelCauseFunc) *
 	return &workers
 }
 
-// take waits for messages. It returns them with the number of the first entry, or no
-// messages at the end.
+// take waits for the next batch of messages for a handler, and returns it with the sequence number of its first buffer
+// entry. The batch is empty once the subscription has ended.
 func (s *subscription) take() (number int, batch []Message) {
 	if s.lanes != nil {
 		numbers := s.lanes.next(1)

@@ -60,7 +60,7 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 // connection was cut, and may still reach the broker after its successor.
 func (s *subscription) displacedByOwnConnection(ctx context.Context) bool {
 	if s.config.Member != "" {
-		return false // a configured name is not unique: another consumer may use it
+		return false // cannot tell: another consumer may be configured with the same member name
 	}
 	point, err := s.client.Point(ctx, s.stream, s.config.Point)
 	return err == nil && !slices.ContainsFunc(point.Members, func(m api.PointMember) bool { return m.Member != s.member })
@@ -80,7 +80,7 @@ func (s *subscription) notePause(reason string) {
 	s.paused = reason
 }
 
-// movedAway notes that the point was reset. The next connection begins at its new position.
+// movedAway records that the replication point was reset, so that the next connection starts at the point's new offset.
 func (s *subscription) movedAway() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -58,8 +58,8 @@ func (c *Client) Transact(ctx context.Context, t api.Transaction) (api.Transacti
 	return call[api.TransactionResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "transactions"}, body: t})
 }
 
-// WaitForPoint returns when a point has passed an offset. After the timeout wait, at most 30 s, it fails with the code
-// busy.
+// WaitForPoint blocks until a replication point has committed the given offset. The wait parameter is the timeout, at
+// most 30 s, after which it fails with the error code "busy".
 func (c *Client) WaitForPoint(ctx context.Context, stream, point string, offset domain.Offset, wait time.Duration) (api.Point, error) {
 	v := url.Values{"minOffset": {offset.String()}, "wait": {wait.String()}}
 	return call[api.Point](ctx, c, request{method: http.MethodGet, path: pointPath(stream, point), query: v})

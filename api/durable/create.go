@@ -12,7 +12,7 @@ import (
 // defaultType is the content type of a stream whose client gives none.
 const defaultType = "application/octet-stream"
 
-// create makes a stream. If it exists, the settings of the request must be its settings.
+// create creates a stream. If the stream already exists, the requested settings must match its current ones.
 func (s *Server) create(w http.ResponseWriter, r *Request) error {
 	spec, err := s.specOf(r)
 	if err != nil {
@@ -86,7 +86,7 @@ type specification struct {
 	first []commands.Message
 }
 
-// specOf reads the headers of the request.
+// specOf parses the settings of a new stream from the request headers.
 func (s *Server) specOf(r *Request) (spec specification, err error) {
 	spec.DurableSpec = commands.DurableSpec{
 		Name: r.Name, MaxPayload: maxPayload, Closed: closes(r), Stream: eventstore.DurableStream{ContentType: r.Header.Get("Content-Type")},

@@ -53,7 +53,7 @@ func appendEvent(b []byte, kind string, data []byte) []byte {
 	for line := range bytes.SplitSeq(data, []byte("\n")) {
 		b = append(b, "\ndata:"...)
 		if bytes.HasPrefix(line, []byte(" ")) {
-			b = append(b, ' ') // SSE clients strip one leading space
+			b = append(b, ' ') // add a space, because SSE clients strip the first one
 		}
 		b = append(b, line...)
 	}

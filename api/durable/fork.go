@@ -85,7 +85,8 @@ func (s *Server) fork(r *Request, spec *specification) error {
 	return nil
 }
 
-// cut applies the fork's sub-offset, which counts either further messages or bytes of the next message.
+// cut moves the fork point past the requested offset by the protocol's sub-offset. For a JSON stream, the sub-offset is
+// a number of further messages to inherit. Otherwise it is a number of bytes of the next message.
 func (spec *specification) cut(page *queries.StreamPage, contentType string) error {
 	sub := spec.Stream.Fork.SubOffset
 	switch {
@@ -101,8 +102,8 @@ func (spec *specification) cut(page *queries.StreamPage, contentType string) err
 	return nil
 }
 
-// epochsOf returns the epochs (generations of a stream's history), each with its first offset, for a fork that branches
-// off source at end.
+// epochsOf returns the epochs (generations of a stream's history) of a fork that branches off the source stream at the
+// given offset. It maps each epoch to its first offset.
 func epochsOf(source *queries.DurableStream, end eventstore.Offset) map[eventstore.Position]eventstore.Offset {
 	epochs := map[eventstore.Position]eventstore.Offset{}
 	for i, epoch := range source.Epochs {
@@ -111,8 +112,8 @@ func epochsOf(source *queries.DurableStream, end eventstore.Offset) map[eventsto
 	maps.DeleteFunc(epochs, func(epoch eventstore.Position, began eventstore.Offset) bool {
 		return began >= end && epoch != source.Epochs[0]
 	})
-	// The fork starts a new epoch (generation of the stream). As after a restore, its id is the time in microseconds,
-	// which exceeds any log position.
+	// The fork starts a new epoch (generation of the stream). Like an epoch started by a database restore, it takes the
+	// current time in microseconds as its id, which is greater than any log position.
 	epochs[max(eventstore.Position(time.Now().UnixMicro()), source.Epoch()+1)] = end
 	return epochs
 }

@@ -44,7 +44,8 @@ func messagesOf(body []byte, contentType string) ([]commands.Message, error) {
 	return messages, nil
 }
 
-// elementsOf splits a JSON array without copying. It stops after the first element beyond the limit.
+// elementsOf splits a JSON array into its elements without copying. It stops after strict.MaxMessages+1 elements,
+// enough to show that there are too many.
 func elementsOf(array []byte) (elements []json.RawMessage, ok bool) {
 	from := jsontext.NewDecoder(bytes.NewReader(array), strict.Any)
 	_, err := from.ReadToken()

@@ -99,7 +99,8 @@ func (s *server) streamingContext(c *call, hurry func()) (context.Context, func(
 	}
 }
 
-// consumer returns the name of a consumer in the log. The default is that of the caller.
+// consumer returns the actor name under which a consumer's events are recorded. If name is empty, it is the caller's
+// own.
 func (c *call) consumer(name string) (string, error) {
 	if name == "" {
 		return c.actor, nil

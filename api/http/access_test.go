@@ -281,7 +281,7 @@ func TestChannelsInBodies(t *testing.T) {
 	}
 }
 
-// Names are compared after they were unescaped, and patterns know only * and #.
+// Permission patterns are matched against the URL-decoded channel name. Their only wildcards are * and #.
 func TestPatternsOfPermissions(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
@@ -617,7 +617,7 @@ func TestSessionsAndTickets(t *testing.T) {
 	oldest.must(401, "GET", "/v1/session", "")
 }
 
-// Refused requests are events. An attacker cannot fill the log with them.
+// Denied requests are recorded as events, but only up to a limit, so that an attacker cannot flood the log.
 func TestDenialsAreBounded(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)

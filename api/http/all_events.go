@@ -37,7 +37,8 @@ func (sse) life(b []byte) []byte { return append(b, ": heartbeat\n\n"...) }
 // resources.
 const piecesAhead = 2
 
-// allEvents streams all selected events. An error from ReadLog comes early enough to set the response status.
+// allEvents streams all events that match the filter. It opens the log before it writes any headers, so that a failure
+// to open it still gets an HTTP error status.
 func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {

@@ -9,8 +9,8 @@ import (
 	"leat/queries"
 )
 
-// OfArchive serves the routes about past messages from an archive alone, without a database and without users. It is meant
-// for a client in the same process.
+// OfArchive returns a handler that serves message lookups, search and reconciliation directly from an archive, without
+// a database or authentication. It is meant for a client in the same process.
 func OfArchive(r *archive.Reader, logger *slog.Logger) http.Handler {
 	store := &eventstore.Store{Archive: r}
 	all := New(Config{Queries: queries.OfArchive(r), Log: &eventstore.Retention{Store: store}, Logger: logger})

@@ -22,7 +22,8 @@ const asOfAbout = "With asOf, you get what this query would have returned at tha
 	"A moment in the future is refused as position_ahead. If an open transaction may still publish before the moment, " +
 	"the response waits for it. After 5 seconds it is busy, and names the session."
 
-// asOf reads the parameter. It returns nil if the request has none, which means now.
+// asOf resolves the asOf query parameter, a log position or a time, to a moment in the log. It returns nil if the
+// parameter is absent, which means now.
 func (s *server) asOf(c *call) (*queries.Moment, error) {
 	if !c.query.has("asOf") {
 		return nil, nil

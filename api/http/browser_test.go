@@ -41,7 +41,8 @@ type pages struct {
 	orders  chan string // each report gets an order as its response; "" means none
 }
 
-// reporter is a script before the page's own script. It sends one report at a time.
+// reporter is a script injected before the page's own. It posts the page's events to the test one at a time, and
+// reloads or navigates as the response says.
 const reporter = `<script>
 let last = Promise.resolve();
 document.addEventListener('leat', event => {
@@ -106,8 +107,8 @@ func (p *pages) expect(order string, want report) {
 	}
 }
 
-// A page of another origin reads a stream. It continues after a reload and after a restart
-// of the broker, and with a point. A page of a forbidden origin gets nothing.
+// A page from an allowed origin reads a stream, and resumes after a reload, after a broker restart, and from a
+// replication point. A page from a forbidden origin gets nothing.
 func TestBrowser_System(t *testing.T) {
 	browser := findBrowser(t)
 	t.Parallel()

@@ -59,7 +59,7 @@ func (c *call) param(key string) string {
 	raw := strings.TrimPrefix(c.params.ByName(key), "/") // only catch-all parameters start with a slash
 	text, err := url.PathUnescape(raw)
 	if err != nil {
-		return raw // impossible, because the path was parsed before
+		return raw // unreachable: net/http has already validated the path's escapes
 	}
 	return text
 }
@@ -87,7 +87,8 @@ type bodyReader struct {
 }
 
 func (b *bodyReader) Read(p []byte) (int, error) {
-	// Setting the deadline at each read would be expensive.
+	// Extend the read deadline only once a tenth of the idle timeout has passed. Doing so on every read would be
+	// expensive.
 	if time.Since(b.call.expected) > b.call.stuck/10 {
 		b.call.expectBody()
 	}
@@ -107,7 +108,7 @@ func (c *call) expectBody() {
 // decode reads a JSON body into a type of package api.
 func (c *call) decode(into any) error { return c.decodeUpTo(otherBody, into) }
 
-// decodeUpTo is decode with a limit on the body size.
+// decodeUpTo decodes the JSON request body, and rejects one that exceeds the given size in bytes.
 func (c *call) decodeUpTo(most int64, into any) error {
 	data, err := c.read(most)
 	if err != nil {
@@ -152,8 +153,8 @@ func (c *call) write(status int, contentType string, data []byte) {
 	_, _ = c.w.Write(data) //nolint:gosec // it is always JSON, which no browser shows as a page
 }
 
-// flush sends the bytes that were written, and returns the error of any write before.
-// http.ResponseController would use the writer of gin, which returns no errors.
+// flush flushes the response, and returns the error of any earlier write. It unwraps the writer itself, because
+// http.ResponseController would stop at gin's writer, whose Flush returns no error.
 func (c *call) flush() error {
 	w := c.w
 	for {

@@ -255,7 +255,7 @@ func TestErasureOfEffects(t *testing.T) {
 	order := s.publish("shop", `{"payload":1,"routingKey":"ann"}`)
 	invoice := s.effect("invoices", s.poll("orders", 1)[0].MessageID)
 	s.awaitCauses()
-	again := s.effect("shop", invoice) // the next effect is caused by a routed copy of this message
+	again := s.effect("shop", invoice) // a routed copy of this message causes the mail below
 	mail := s.effect("sent", s.poll("books", 2)[1].MessageID)
 	own := s.publish("sent", fmt.Sprintf(`{"payload":1,"routingKey":"ann","causedBy":[%d]}`, order))
 	other := s.effect("invoices")

@@ -169,7 +169,8 @@ func (s *server) deleteChannel(c *call) error {
 	return nil
 }
 
-// allowPolicy checks the rights to settings that concern more than the channel itself.
+// allowPolicy checks the extra rights that two policy settings need: the operate right to change auditing, and the
+// configure right on the dead-letter target.
 func (s *server) allowPolicy(c *call, p *api.PolicyPatch) error {
 	if p.Audited != nil {
 		if err := s.allow(c, access.Operate, ""); err != nil {
@@ -192,7 +193,7 @@ func channelOf(c commands.Channel) api.Channel {
 	return channel
 }
 
-// storedChannel is channelOf for the channels that queries return.
+// storedChannel converts a channel from a query result to its API representation.
 func storedChannel(c queries.Channel) api.Channel {
 	return api.Channel{Name: c.Name, Kind: c.Kind, Mode: c.Mode, Type: c.Type, Policy: c.Policy(), DeclaredAt: c.DeclaredAt.UTC(), Epoch: c.Epoch}
 }

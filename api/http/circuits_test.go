@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// G5: circuits by HTTP for unusual keys, in the path and in the query.
+// G5: the HTTP routes for circuit breakers accept unusual routing keys, both in the path and in the query.
 func TestG5Circuits(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -13,27 +13,27 @@ import (
 	"leat/queries"
 )
 
-// Async is the former name of a part of Config.
+// Async is a type alias kept for backward compatibility.
 //
 // Deprecated: Use *async.Service.
 type Async = *async.Service
 
-// Commands is the former name of a part of Config.
+// Commands is a type alias kept for backward compatibility.
 //
 // Deprecated: Use *commands.Broker.
 type Commands = *commands.Broker
 
-// Head is the former name of a part of Config.
+// Head is a type alias kept for backward compatibility.
 //
 // Deprecated: Use *eventstore.Head.
 type Head = *eventstore.Head
 
-// Log is the former name of a part of Config.
+// Log is a type alias kept for backward compatibility.
 //
 // Deprecated: Use *eventstore.Retention.
 type Log = *eventstore.Retention
 
-// Queries is the former name of a part of Config.
+// Queries is a type alias kept for backward compatibility.
 //
 // Deprecated: Use *queries.Queries.
 type Queries = *queries.Queries
@@ -66,8 +66,9 @@ func (s *server) listReplays(c *call) error {
 	return c.respond(http.StatusOK, api.ReplayPage{Replays: page.Republishes, NextCursor: page.NextCursor})
 }
 
-// fillBrokerTails sets brokers[].tail and brokers[].reason. Brokers do not store their mode, so it is
-// known only for a single one.
+// fillBrokerTails fills in the legacy status fields brokers[].tail and brokers[].reason, which say how each broker
+// learns of new messages. Brokers do not store that mode, so it is known only if this is the only broker. Otherwise all
+// are reported as using LISTEN.
 func fillBrokerTails(status *api.Status) {
 	tail := status.Tail
 	if len(status.Brokers) > 1 {
@@ -78,7 +79,8 @@ func fillBrokerTails(status *api.Status) {
 	}
 }
 
-// keepFormerCode makes /v1/replays respond with replay_not_found and replay_taken.
+// keepFormerCode rewrites republish_* error codes to their old names, replay_not_found and replay_taken, for requests
+// to the deprecated /v1/replays routes.
 func keepFormerCode(path string, p *api.Problem) {
 	if strings.HasPrefix(path, "/v1/replays") {
 		p.Code = eventstore.Code(strings.Replace(string(p.Code), "republish_", "replay_", 1))

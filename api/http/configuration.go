@@ -147,8 +147,8 @@ func (s *server) allowPlan(c *call, how commands.ConfigureRequest) error {
 }
 
 // ApplyOnce applies a broker's configuration file at startup, unless the file was applied before. In that case it
-// changes nothing, and the plan shows the drift. If another configuration has been applied since, it is returned as
-// instead.
+// changes nothing, and the plan shows the drift. The second result is the configuration that has since superseded the
+// file, if any.
 func (h *Handler) ApplyOnce(ctx context.Context, actor string, file api.Configuration) (plan api.Plan, instead *queries.Configuration, err error) {
 	s := h.server
 	plan, later, err := s.Commands.Configure(ctx, commands.ConfigureRequest{

@@ -142,8 +142,8 @@ func TestConfigurationDrift(t *testing.T) {
 	require.Contains(t, string(s.must(200, "GET", "/v1/channels/jobs", "").body), "the bank is down")
 }
 
-// A configuration deletes only what an earlier one has declared, only if it is asked to, and messages only by force.
-// If one change is impossible, none is made.
+// Applying a configuration deletes a resource only if an earlier configuration declared it and pruning is requested.
+// Deleting messages also requires force. If any change is impossible, none is made.
 func TestF40aConfigurationDeletesNothing(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

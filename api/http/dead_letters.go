@@ -18,7 +18,8 @@ import (
 	"leat/queries"
 )
 
-// selecting adds the parameters that select dead letters (values.deadLetters).
+// selecting returns the query parameters that filter dead letters, followed by the given ones. values.deadLetters
+// parses the filters.
 func selecting(more ...parameter) []parameter {
 	return append([]parameter{
 		query[string]("routingKey", "only dead letters with this routing key"),
@@ -234,8 +235,8 @@ func (s *server) purgeDeadLetters(c *call) error {
 	})
 }
 
-// deadLetters returns the selection of a request. It refuses a reason that is given but empty,
-// because such a filter would select more than the caller meant.
+// deadLetters builds the dead-letter selection from a request's ids, filter or "all" flag. It rejects a filter whose
+// reason is present but empty, which would select more than the caller meant.
 func (c *call) deadLetters(ids []eventstore.MessageID, filter *api.DeadLettersFilter, all bool) (commands.DeadLetters, error) {
 	d := commands.DeadLetters{Queue: c.name(), Actor: c.actor, IDs: ids, All: all}
 	if filter != nil {

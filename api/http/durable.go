@@ -12,8 +12,8 @@ import (
 	"leat/api/internal/strict"
 )
 
-// durableRoutes returns the routes for clients of Durable Streams. The protocol describes them. OpenAPI could not, because
-// the name of a stream is the rest of the path, with its slashes.
+// durableRoutes returns the routes of the Durable Streams protocol, which has its own specification. They are not in
+// the OpenAPI document, because OpenAPI cannot describe a path parameter that contains slashes, as stream names do.
 func (s *server) durableRoutes() []route {
 	of := func(method string, need access.Right, op operation) route {
 		op.anyQuery = true

@@ -68,7 +68,7 @@ func (s *server) listEvents(c *call) error {
 		if settled, err = s.Queries.Settled(c.ctx()); err != nil {
 			return err
 		}
-		if filter.From <= settled+1 { // the log is final up to settled; a From beyond that is rejected below
+		if filter.From <= settled+1 { // stop at the last position that is final; a From beyond it is rejected below
 			filter.To = min(cmp.Or(filter.To, settled), settled)
 		}
 	}

@@ -40,7 +40,8 @@ var getProofDoc = operation{
 	responses: ok[api.Proof]("The proof."),
 }
 
-// proofEvents limits the events in a proof, beyond the first ones of each message.
+// proofEvents limits the number of events in a cryptographic proof of a message's history. The first events of each
+// message do not count toward it.
 const proofEvents = 10_000
 
 func (s *server) getProof(c *call) error {

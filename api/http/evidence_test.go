@@ -21,7 +21,8 @@ func signingKey(tb testing.TB) string {
 	return file
 }
 
-// A proof includes all of a long history, and stays valid when data that its reader may not see is withheld.
+// The cryptographic proof of a message covers all of its events, even for a long history. It stays valid when data that
+// the user may not read is withheld.
 func TestProofOfLimitedUser(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)

@@ -15,7 +15,7 @@ const MostLabels = mostLabels
 // GinRoutes returns the routes that gin really has.
 func GinRoutes() gin.RoutesInfo { return (&server{}).engine().Routes() }
 
-// NewGauges makes a collector of metrics that read returns.
+// NewGauges returns a Prometheus collector that gets its metrics from the given function.
 func NewGauges(read func(context.Context) []prometheus.Metric) prometheus.Collector {
 	return &gauges{read: read}
 }

@@ -61,8 +61,8 @@ func (s *server) find(c *call) error {
 	})
 }
 
-// permitted returns the channels that match a pattern and on which the caller has one of the rights. A name repeats if
-// its channel was recreated. Nil ids with the single name "" mean all channels.
+// permitted returns the ids and names of the channels that match a pattern and on which the caller has one of the
+// rights. A name repeats if its channel was recreated. To signal "all channels", it returns nil ids and one empty name.
 func (s *server) permitted(c *call, need access.Right, text string) (ids []eventstore.ChannelID, names []string, err error) {
 	if text == "" && s.Access.Check(c.identity, need, "") == nil {
 		return nil, []string{""}, nil

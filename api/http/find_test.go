@@ -10,7 +10,8 @@ import (
 	"leat/api"
 )
 
-// A user finds only messages of the channels that it may read. The log names the user for audited channels.
+// A search returns only messages from channels that the user may read. Searching an audited channel is recorded in the
+// log under the user's name.
 func TestFindWhatOneMayRead(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)

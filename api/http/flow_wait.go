@@ -44,7 +44,7 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 	}
 }
 
-// flushPoints flushes the pending auto-commits of the awaited points.
+// flushPoints writes the pending auto-commits of the replication points that the given steps are waiting for.
 func (s *server) flushPoints(ctx context.Context, steps []queries.FlowStep) {
 	flushed := map[[2]string]bool{}
 	for _, step := range steps {

@@ -101,8 +101,8 @@ func TestWaitingForAFlow(t *testing.T) {
 	})
 	s.must(422, "GET", fmt.Sprintf("/v1/messages/%d/flow?wait=31s", order), "")
 
-	// A flow query scans only a limited number of unindexed events. It cannot find an effect beyond them, so the flow
-	// must not count as finished.
+	// A flow query scans only a limited number of events that are not yet indexed. With more of them, it might miss a
+	// message that this one caused, so the flow must not count as finished.
 	s.sql(`select count(*) from (select leat.publish_batch('parked', array_fill('1'::text, '{10000}')) from generate_series(1, 10)) b`)
 	s.awaited(reminder, "pending", "the projection causes is far behind")
 }

@@ -187,7 +187,8 @@ type gauges struct {
 	next time.Time // when to read again
 }
 
-// Describe sends nothing, because the state of the broker decides which metrics there are.
+// Describe sends no descriptors, which makes this an unchecked Prometheus collector. The set of metrics depends on the
+// broker's state, so it is not known in advance.
 func (g *gauges) Describe(chan<- *prometheus.Desc) {}
 
 // Collect sends the last reading, or a new one.
@@ -239,7 +240,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 			return slices.DeleteFunc(slices.Clone(channels), func(c queries.ChannelStatus) bool { return c.Kind != kind }), err
 		}
 	}
-	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so they keep their own series
+	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that only the newest fall beyond the cardinality limit
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
 	read(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
 	read(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },
@@ -279,7 +280,8 @@ type reading struct {
 	metrics []prometheus.Metric
 }
 
-// succeeded logs the error of a query, unless it is expected.
+// succeeded reports whether a query's error is nil. It logs any error except the expected one during a rebuild of the
+// views.
 func (r *reading) succeeded(err error) bool {
 	if err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
 		r.logger.Warn("read metrics from the database", "error", err)
@@ -287,8 +289,8 @@ func (r *reading) succeeded(err error) bool {
 	return err == nil
 }
 
-// read adds the gauges of some items. Items beyond mostLabels are aggregated: the maximum for ages and ratios, the sum
-// otherwise.
+// read loads a list of items, such as queues, and adds a sample of each gauge for each item to r. Items beyond the
+// cardinality limit (mostLabels) share one series: the maximum for ages and ratios, the sum otherwise.
 func read[T any](r *reading, gauges []gauge[T], labels []string, items func() ([]T, error), label func(*T) []string) {
 	list, err := items()
 	if !r.succeeded(err) {

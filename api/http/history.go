@@ -116,7 +116,7 @@ func lineageOf(l *queries.Lineage) api.Lineage {
 	return family
 }
 
-// causeOf returns a cause in camelCase.
+// causeOf converts the reason why a message was copied to the API's camelCase spelling.
 func causeOf(cause string) string {
 	if cause == queries.CauseDeadLetter {
 		return "deadLetter"
@@ -124,7 +124,7 @@ func causeOf(cause string) string {
 	return cause
 }
 
-// memberEvents makes the JSON types of events, without payloads.
+// memberEvents converts events to their API representation, with headers but without payloads.
 func memberEvents(events []queries.Event) []api.Event {
 	list := make([]api.Event, len(events))
 	for i := range events {

@@ -157,7 +157,8 @@ func (s *server) getMessage(c *call) error {
 	return c.respond(http.StatusOK, storedMessage(&m, withPayload))
 }
 
-// allowRead checks the right to read the channels of a message, and notes the request for those that are audited.
+// allowRead checks that the caller may read the channels of a message, and records the read in the log for those that
+// are audited.
 func (s *server) allowRead(c *call, id eventstore.MessageID, channels ...string) error {
 	if err := s.allowFound(c, access.Read, channels...); err != nil {
 		return err
@@ -165,7 +166,8 @@ func (s *server) allowRead(c *call, id eventstore.MessageID, channels ...string)
 	return s.noteRead(c, id, channels...)
 }
 
-// noteRead records a read of audited channels. When serving an archive alone, there is no log to record it in.
+// noteRead records a read of audited channels in the log. It does nothing on a server that has only an archive, and so
+// no log.
 func (s *server) noteRead(c *call, id eventstore.MessageID, channels ...string) error {
 	if s.Commands == nil {
 		return nil

@@ -112,7 +112,8 @@ func TestMetricsOfHeldLog(t *testing.T) {
 	require.Less(t, got["leat_log_settled_position"], got["leat_log_last_position"])
 }
 
-// However many queues there are, the number of metrics is bounded. Later queues share their metrics.
+// However many queues there are, the number of metric series is bounded. Queues beyond the limit are aggregated into
+// shared series.
 func TestMetricsAreBounded(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -80,7 +80,7 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 	if !w.hijacked && info.end == "" {
 		s.measured.observeRequest(info, w.status, time.Since(started))
 	}
-	if w.hijacked || !s.Logger.Enabled(r.Context(), levelOf(r)) { // logLater logs WebSockets
+	if w.hijacked || !s.Logger.Enabled(r.Context(), levelOf(r)) { // WebSockets are logged when they close; see logLater
 		return
 	}
 	var more []slog.Attr
@@ -90,7 +90,8 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 	s.entryOf(r, started).log(w.status, w.bytes, more...)
 }
 
-// entry is a line of the log about a request. log adds the attributes that are known at the end.
+// entry is a pending access log line. Its log method adds the attributes that are known only when the request ends, and
+// writes it.
 type entry struct {
 	logger  *slog.Logger
 	level   slog.Level

@@ -73,7 +73,8 @@ func matches(path string, words []string) bool {
 	})
 }
 
-// declaration returns the route that declares an item of a list, or "" if there is none.
+// declaration returns the PUT route that creates an item under a collection path, such as "PUT /v1/channels/{name}" for
+// /v1/channels, or "" if there is none.
 func (s *server) declaration(list string) string {
 	for _, r := range s.routes() {
 		if item, ok := strings.CutPrefix(r.path, list+"/{"); ok && r.method == http.MethodPut && !strings.Contains(item, "/") {

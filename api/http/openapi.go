@@ -47,7 +47,7 @@ func Document(version string) []byte {
 			Description: "An event-sourced message broker on PostgreSQL. A broker on loopback needs no credentials until it has a user.",
 		},
 		Components: &huma.Components{Schemas: registry, SecuritySchemes: securitySchemes},
-		// The empty alternative stands for a broker without users.
+		// The empty security requirement at the end allows anonymous access, which applies to a broker without users.
 		Security: []map[string][]string{{"token": {}}, {"password": {}}, {"session": {}}, {"certificate": {}}, {}},
 	}
 	for _, r := range new(server).routes() {
@@ -61,7 +61,8 @@ func Document(version string) []byte {
 	return data
 }
 
-// describePolicy adds what the console needs for its forms: the topic of each field, and the channels that have it.
+// describePolicy annotates each policy field in the OpenAPI schema with its category (x-topic) and the kinds of channel
+// to which it applies (x-channels). The console uses them for its forms.
 func describePolicy(registry huma.Registry) {
 	for _, field := range spec.PolicyFields() {
 		schema := registry.Schema(reflect.TypeFor[api.PolicyPatch](), true, "")
@@ -91,7 +92,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 		op.RequestBody = &huma.RequestBody{Required: !r.op.bodies[0].optional, Content: map[string]*huma.MediaType{}}
 	}
 	for _, frame := range r.op.frames {
-		registry.Schema(frame, true, "") // adds a component to the document; the description names it
+		registry.Schema(frame, true, "") // registers the frame's schema, to which the route's description refers
 	}
 	for _, b := range r.op.bodies {
 		op.RequestBody.Content[b.contentType] = &huma.MediaType{Schema: schemaOf(registry, b.of)}

@@ -27,7 +27,8 @@ import (
 //     point from other clients. Only same-origin pages and allowed origins may open them
 //     (checkOrigin).
 
-// checkBrowser applies the rules that hold for every route.
+// checkBrowser applies the browser protections common to all routes: it rejects unknown Host headers and cross-origin
+// writes.
 func (s *server) checkBrowser(r *http.Request) error {
 	if err := s.checkHost(r); err != nil {
 		return err

@@ -27,8 +27,8 @@ var handshake = header{
 	"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": "AAAAAAAAAAAAAAAAAAAAAA==",
 }
 
-// A foreign host name may resolve to 127.0.0.1. Then the browser takes a foreign page for a
-// page of the broker. The server recognises this by the Host header.
+// The server blocks DNS rebinding by checking the Host header. Otherwise a foreign host name that resolves to 127.0.0.1
+// would give its pages same-origin access to the broker.
 func TestRebinding(t *testing.T) {
 	t.Parallel()
 	s, _ := serveFake(t, fake{}) // no request should reach the fake broker
@@ -65,7 +65,7 @@ func TestHosts(t *testing.T) {
 	}
 }
 
-// WebSocket connections get the same response as other subscriptions.
+// Subscriptions from disallowed origins are rejected, over WebSocket as well as plain HTTP.
 func TestOrigins(t *testing.T) {
 	t.Parallel()
 	origins, err := httpapi.ParseOrigins([]string{"https://*.shop.example", "http://[::1]:3000"})

@@ -55,7 +55,7 @@ func (s *server) getOverview(c *call) error {
 	return c.respond(http.StatusOK, overview)
 }
 
-// namedBy returns the queues and replication points that the findings of alerts name.
+// namedBy filters the backlogs and lags down to the queues and replication points that a firing alert refers to.
 func namedBy(firing []api.Alert, backlogs []api.Backlog, lags []api.ReaderLag) ([]api.Backlog, []api.ReaderLag) {
 	type subject struct{ queue, stream, point string }
 	named := map[subject]bool{}

@@ -16,7 +16,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-// readModel plays the part of a projector of the point p.
+// readModel simulates a projector that reads the replication point "p" and stores its own offset for each partition.
 type readModel struct {
 	site
 
@@ -103,7 +103,7 @@ func TestAlignConvertsPartitions(t *testing.T) {
 	s.declare("s", `{"kind":"stream"}`)
 	s.publish("s", keyed("b c a b"))
 	s.must(201, "PUT", pointP, `{"from":"earliest"}`)
-	m := withRows(s, map[int]domain.Offset{0: 2}) // this stored offset would also be plausible with four partitions
+	m := withRows(s, map[int]domain.Offset{0: 2}) // saved for one partition, but looks just as valid for partition 0 of four
 	m.recreate(`{"from":"earliest","partitions":4}`)
 	require.Zero(t, m.align())
 	require.Equal(t, 3, m.next())

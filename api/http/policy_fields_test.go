@@ -12,7 +12,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// The database has the fields, the defaults and the kinds of channels that spec.PolicyPatch states.
+// The database agrees with spec.PolicyPatch on the policy fields, their defaults, and the kinds of channel to which
+// each applies.
 func TestPolicyFieldsMatchTheDatabase(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -129,8 +129,8 @@ func (s *server) unpack(c *call) (*publishBody, error) {
 	return unpackRaw(c, data, given)
 }
 
-// wrapped reports whether a body looks like a PublishRequest. Some clients, such as fetch, send JSON
-// as text/plain. The broker would store the whole request as the payload of one message.
+// wrapped reports whether a body looks like a PublishRequest. Some clients, such as fetch, send JSON as text/plain.
+// Without this check, the broker would store the whole request as the payload of one message.
 func wrapped(data []byte) bool {
 	n := 0
 	err := strict.DecodeMessages(data, new(map[string]*int64), func(*json.RawMessage) error {
@@ -142,7 +142,8 @@ func wrapped(data []byte) bool {
 	return err == nil && n > 0 || n > strict.MaxMessages
 }
 
-// onlyPartial refuses query parameters that are for raw payloads only.
+// onlyPartial rejects every query parameter of a publish except "partial". The others apply only when the body is a raw
+// payload.
 func onlyPartial(c *call) error {
 	for name := range c.query.given {
 		if name != "partial" {
@@ -221,14 +222,14 @@ func messageFrom(item []byte) (commands.Message, error) {
 	return messageOf(&wire)
 }
 
-// messageOf makes a message for package commands. It takes the payload from one of two fields, and
-// removes headers that are null.
+// messageOf converts an API message to a commands.Message. It takes the payload from Payload or PayloadBase64, and
+// treats "headers": null as no headers.
 func messageOf(m *api.Message) (commands.Message, error) {
 	payload, contentType, err := spec.Payload(m.Payload, m.PayloadBase64, m.ContentType)
 	if err != nil {
 		return commands.Message{}, err
 	}
-	if len(m.CausedBy) > domain.MaxCauses { // a long list would take more memory than its text
+	if len(m.CausedBy) > domain.MaxCauses { // check early: a long list takes more memory once decoded than as JSON
 		return commands.Message{}, invalid("causedBy", "must have at most %d message ids", domain.MaxCauses)
 	}
 	return commands.Message{
@@ -264,8 +265,8 @@ func refusal(faults []eventstore.Error) error {
 	return &e
 }
 
-// reindex replaces the indexes in an error, which count only good messages, by the indexes in the
-// request. If the request has no bad messages, both are the same.
+// reindex translates the message indexes in an error from indexes among the valid messages to indexes in the original
+// request. The two differ only if the request has invalid messages.
 func (p *publishBody) reindex(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || len(p.faults) == 0 {
@@ -297,7 +298,7 @@ func (p *publishBody) respond(result commands.PublishResult) (api.PublishResult,
 		at := p.indexes[i]
 		if m.Err != nil {
 			fault := *m.Err
-			if fault.Uncertain { // a per-message result cannot express an unknown outcome
+			if fault.Uncertain { // fail the whole request: a per-message result cannot express an unknown outcome
 				fault.Index = -1
 				return wire, &fault
 			}

@@ -13,8 +13,8 @@ import (
 	"leat/eventstore/literal"
 )
 
-// values has the query parameters of a request. All of them are known, and only lists are given more
-// than once. The methods collect the errors of malformed values in err.
+// values holds a request's query parameters, already checked for unknown names and for repeats of non-list parameters.
+// Its methods record parse errors in the err field instead of returning them.
 type values struct {
 	given url.Values
 	err   error
@@ -68,7 +68,8 @@ func (v *values) filter(name string) string {
 	return text
 }
 
-// keyword is like filter for a parameter with fixed choices, and normalizes its spelling.
+// keyword returns a query parameter that has fixed choices, with its spelling normalized, or "" if it is absent. An
+// empty value is recorded as an error.
 func (v *values) keyword(name string, choices ...string) string {
 	return literal.Keyword(v.filter(name), choices...)
 }
@@ -86,7 +87,7 @@ func (v *values) note(name, format string, args ...any) {
 	v.err = errors.Join(v.err, invalid(name, format, args...))
 }
 
-// refuse collects the error of a function that has parsed the parameter.
+// refuse records a parse error in v.err, attributing it to the named query parameter.
 func (v *values) refuse(name string, err error) {
 	if e, ok := errors.AsType[*eventstore.Error](err); ok {
 		named := *e

@@ -17,8 +17,8 @@ func (s site) republish(body string) api.Republish {
 	return read[api.Republish](s.must(http.StatusOK, http.MethodPost, "/v1/republishes", body))
 }
 
-// A range is published again in steps, and the client may read the progress. The client can
-// also count the range first, and list the republishes.
+// A range of past messages is republished in batches, and the client can follow the progress. It can also count the
+// messages first with a dry run, and list the republishes.
 func TestRepublish(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

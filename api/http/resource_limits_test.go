@@ -25,8 +25,7 @@ import (
 	"leat/eventstore"
 )
 
-// bounded is a broker that delivers one message, and holds publishes until the test
-// continues them.
+// bounded is a fake broker that delivers one message, and blocks each publish until the test lets it continue.
 type bounded struct {
 	polled   chan struct{} // signals that a poll is waiting
 	wait     bool          // polls block until their client disconnects

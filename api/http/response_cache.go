@@ -43,8 +43,8 @@ func (a *cachedResponse) Header() http.Header            { return a.header }
 func (a *cachedResponse) WriteHeader(status int)         { a.status = status }
 func (a *cachedResponse) Write(data []byte) (int, error) { return a.body.Write(data) }
 
-// find returns a cached response no older than age, or nil. An expensive response may be older, as far as stale allows,
-// so that the broker spends at most 2% of its time on the same query.
+// find returns the cached response if it is within the given max-age, or else nil. A response that was slow to compute
+// may exceed that age by up to the given max-stale, so that the broker spends at most 2% of its time on the same query.
 func (s *responseCache) find(key string, age, stale time.Duration) *cachedResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -37,7 +37,7 @@ type operation struct {
 	headers   []parameter
 	bodies    []body // one for each content type
 	responses []response
-	frames    []reflect.Type // frames of the WebSocket, for the document
+	frames    []reflect.Type // WebSocket frame types to list in the OpenAPI document
 
 	deprecated bool // an alias for clients of an earlier release
 }

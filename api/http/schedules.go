@@ -132,7 +132,7 @@ const nextRuns = 5
 
 func scheduleOf(s *queries.Schedule) api.Schedule {
 	next, err := commands.NextRuns(s.Cron, s.Zone, s.NextAt, nextRuns)
-	if err != nil { // this release cannot parse a schedule that a newer one declared
+	if err != nil { // declared by a newer release with unknown syntax; show only the stored next run
 		next = []time.Time{s.NextAt.UTC()}
 	}
 	return api.Schedule{

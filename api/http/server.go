@@ -50,8 +50,8 @@ type Config struct {
 	Access    *access.Guard // default: a guard that only sees changes made through this broker
 	Log       *eventstore.Retention
 	Head      *eventstore.Head
-	// Tail says how the broker learns of new messages in streams. Its argument is the end of the
-	// write-ahead log, or 0 if that is not known. Default: by LISTEN.
+	// Tail reports, for the status, how the broker learns of new stream messages. Its argument is the current end
+	// position of PostgreSQL's write-ahead log, or 0 if unknown. By default, the status reports LISTEN.
 	Tail        func(walEnd uint64) api.Tail
 	Disk        func(ctx context.Context) (api.Disk, error) // default: disk usage is unknown
 	Tasks       *eventstore.Tasks                           // the broker's maintenance tasks; default: none

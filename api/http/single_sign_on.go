@@ -100,8 +100,8 @@ func pendingLogIn(c *call) (url.Values, error) {
 	return kept, nil
 }
 
-// retryLogIn tries once more without the scope groups. Keycloak announces all scopes of a realm, but rejects those
-// that are not assigned to the client.
+// retryLogIn retries an OIDC login once, without the "groups" scope. This is needed because Keycloak advertises all
+// scopes of a realm, but rejects those that are not assigned to the client.
 func (s *server) retryLogIn(c *call, back string) error {
 	if kept, err := pendingLogIn(c); err == nil && kept.Get("without") == "" {
 		return s.beginLogIn(c, back, kept.Get("next"), "groups")
@@ -127,7 +127,8 @@ func (s *server) endLogIn(c *call, back string) error {
 	if _, err := s.logIn(c); err != nil {
 		return err
 	}
-	// A redirect would still count as cross-site, and the browser would not send the SameSite session cookie.
+	// Navigate with a Refresh header. An HTTP redirect would still count as cross-site, so the browser would not send
+	// the SameSite session cookie.
 	c.w.Header().Set("Refresh", "0;url="+kept.Get("next"))
 	c.w.WriteHeader(http.StatusOK)
 	return nil

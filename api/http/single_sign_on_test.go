@@ -23,7 +23,7 @@ import (
 
 type claims = issuertest.Claims
 
-// setupSingleSignOn makes a broker with an issuer, whose people with groups=platform are operators.
+// setupSingleSignOn starts a broker and a test OIDC issuer. Identities with the claim groups=platform are operators.
 func setupSingleSignOn(t *testing.T) (admin site, issuer *issuertest.Issuer) {
 	t.Helper()
 	issuer = issuertest.New()
@@ -189,7 +189,7 @@ func (s site) open(browser *http.Client, address string) reply {
 	return doWith(s.t, browser, request)
 }
 
-// A person logs in with the issuer, at any broker, and has a session that ends with its rights.
+// A person can log in through the OIDC issuer at any broker. The session ends when they lose their rights.
 func TestBrowserLogsInWithIssuer(t *testing.T) {
 	t.Parallel()
 	admin, issuer := setupSingleSignOn(t)
@@ -298,14 +298,15 @@ func TestTokenOfIssuerExpires(t *testing.T) {
 	require.Equal(t, api.CloseNoAccess, readFrame[api.ErrorFrame](t, refused).Close)
 }
 
-// A browser sends the cookie of the session with the first page after the log-in, although it comes from another site.
+// The browser sends the session cookie with its first request after an OIDC login, even though it has just arrived from
+// the issuer's site.
 func TestBrowserKeepsSession_System(t *testing.T) {
 	path := findBrowser(t)
 	t.Parallel()
 	admin, issuer := setupSingleSignOn(t)
 	issuer.Person = claims{"groups": "platform"}
 	issuer.Page.Store(true)
-	startBrowser(t, path, admin.url+"/v1/session/oidc?next=/v1/users") // operators may not list users
+	startBrowser(t, path, admin.url+"/v1/session/oidc?next=/v1/users") // this user may not list users, so the redirect logs a denial in their name
 	require.Eventually(t, func() bool {
 		denied := read[api.EventPage](admin.must(200, "GET", "/v1/events?kind=access.denied", "")).Events
 		return len(denied) > 0 && strings.HasPrefix(denied[0].Actor, "oidc:4711/")

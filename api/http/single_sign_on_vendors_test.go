@@ -54,7 +54,7 @@ func (v vendor) token(usual, changes claims) string {
 	return v.signer.Token(all)
 }
 
-// trusting starts a broker where tokens with a claim are operators.
+// trusting starts a broker that trusts the OIDC issuer, and grants the operator role to tokens with the given claim.
 func trusting(t *testing.T, issuer access.Issuer, claim string) site {
 	t.Helper()
 	issuer.Client = "leat"
@@ -64,7 +64,8 @@ func trusting(t *testing.T, issuer access.Issuer, claim string) site {
 	return s
 }
 
-// Keycloak announces the scopes of all clients, and puts roles only into access tokens.
+// Login works despite two quirks of Keycloak: it advertises scopes that only other clients may request, and it puts
+// roles only into access tokens.
 func TestKeycloak(t *testing.T) {
 	t.Parallel()
 	v := newVendor(t, httptest.NewServer)
@@ -94,13 +95,14 @@ func TestKeycloak(t *testing.T) {
 	for _, other := range []claims{{"sub": "other"}, {"azp": "other"}, {"iss": "other"}} {
 		require.Equal(t, 403, logIn(v.token(usual, other)).status, other)
 	}
-	s.with(v.token(usual, nil)).must(401, "GET", "/v1/session", "") // a bearer token still needs the audience
+	s.with(v.token(usual, nil)).must(401, "GET", "/v1/session", "") // unlike at login, a bearer token must name Leat as its audience
 
 	s = trusting(t, access.Issuer{URL: v.server.URL, Scopes: "groups"}, "groups=staff")
 	require.Contains(t, logIn("opaque").problem().Detail, "--oidc-scopes")
 }
 
-// Entra's access tokens are v1.0 by default, with another issuer and audience, and often without an email.
+// The broker accepts Microsoft Entra's default v1.0 access tokens, although their issuer and audience differ from those
+// of v2.0 and they often lack an email claim.
 func TestEntra(t *testing.T) {
 	t.Parallel()
 	v := newVendor(t, httptest.NewServer)
@@ -123,7 +125,8 @@ func TestEntra(t *testing.T) {
 	}
 }
 
-// The API server has the cluster's CA, and shows its keys only to service accounts.
+// The Kubernetes API server works as an OIDC issuer, although its certificate is signed by the cluster's own CA and
+// fetching its signing keys requires a service account token.
 func TestKubernetesIssuer(t *testing.T) {
 	t.Parallel()
 	v := newVendor(t, func(next http.Handler) *httptest.Server {

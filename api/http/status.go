@@ -136,7 +136,7 @@ func (s *server) verify(c *call) error {
 	return c.respond(http.StatusOK, Verified(differences))
 }
 
-// Verified makes the response to a comparison of the queue views with the log.
+// Verified builds the API response from the differences found between the queue views and the log.
 func Verified(found []projections.Difference) api.VerifyResult {
 	result := api.VerifyResult{Equal: len(found) == 0, Differences: make([]api.Difference, len(found))}
 	for i, d := range found {

@@ -159,8 +159,8 @@ type streamingResponses struct {
 
 var errShuttingDown = eventstore.NewError(eventstore.ShuttingDown, "The broker stops; connect again.")
 
-// context returns a context that ends with its parent, or when the broker stops. The stop also calls
-// hurry. release must be called when the response ends.
+// context returns a context that is canceled with its parent or at broker shutdown. Shutdown also runs the hurry
+// callback, which should unblock pending writes. The caller must call release when the response ends.
 func (o *streamingResponses) context(parent context.Context, hurry func()) (ctx context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	o.mu.Lock()
@@ -241,8 +241,8 @@ type sse struct {
 }
 
 const (
-	// retryMillis is how long a browser waits before it reconnects. neverMillis is for errors that would repeat,
-	// because a browser cannot be told to give up.
+	// retryMillis is how long a browser waits before it reconnects to an SSE stream. neverMillis, a very long delay, is
+	// sent instead after a permanent error, because an SSE stream cannot tell the browser to stop reconnecting.
 	retryMillis = 2000
 	neverMillis = 24 * 60 * 60 * 1000
 )

@@ -80,7 +80,7 @@ func (s *server) subscribe(c *call) error {
 	if err != nil {
 		return err
 	}
-	if request.Point != "" { // subscribing with a replication point displaces its current reader
+	if request.Point != "" { // needs the consume right, because it displaces the point's current reader
 		if err := s.allow(c, access.Consume, request.Stream); err != nil {
 			return err
 		}

@@ -20,7 +20,7 @@ import (
 	"leat/eventstore"
 )
 
-// faked is the API with a stream in memory.
+// faked is a test server for the HTTP API, backed by a fake in-memory stream.
 type faked struct {
 	site
 	stream  *streamfake.Stream
@@ -164,7 +164,7 @@ func TestSubscribeSSE(t *testing.T) {
 	filtered.block()
 	require.Equal(t, ": heartbeat\nid: 7:2\n", filtered.block())
 
-	// A browser always reconnects, and the server can only choose the delay.
+	// A browser always reconnects to an SSE stream, so after a permanent error the server sets a retry delay of a day.
 	s.stream.End(eventstore.NewError(eventstore.PointTaken, "Another one reads."))
 	last := event(l.block)
 	require.Regexp(t, `^retry: 86400000\nevent: error\ndata: \{.*"code":"point_taken".*\}\n$`, last)
@@ -287,7 +287,8 @@ func TestSubscribeOrigins(t *testing.T) {
 			require.Empty(t, l.response.Header.Get("Access-Control-Allow-Origin"))
 		}
 	}
-	// A page that cannot read the response could still take a point over.
+	// A cross-site request without an Origin is rejected too. Its page cannot read the response, but the request could
+	// still take over a replication point.
 	s.must(403, http.MethodGet, at, "", header{"Sec-Fetch-Site": "cross-site"})
 	// The page can read refusals, too.
 	r := s.must(404, http.MethodGet, "/v1/streams/none/subscribe", "", header{"Origin": "https://shop.example"})

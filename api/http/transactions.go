@@ -24,7 +24,8 @@ var transactDoc = operation{
 	bodies: takes[api.Transaction](), responses: ok[api.TransactionResult]("The transaction is committed."),
 }
 
-// transactionBody is api.Transaction with messages that are decoded one by one, within the memory budget.
+// transactionBody mirrors api.Transaction, but keeps the messages as raw JSON, so that they can be decoded one by one
+// within the memory budget.
 type transactionBody struct {
 	Publish []struct {
 		Channel          string            `json:"channel"`
@@ -41,7 +42,8 @@ type transactionBody struct {
 // expectedVersions has pointers, so that null is not read as version 0.
 type expectedVersions map[string]*int64
 
-// given omits null entries, which mean no version check, as in expectedVersion.
+// given returns the expected versions by routing key, without the null entries. As in a message's expectedVersion
+// field, null means no version check.
 func (e expectedVersions) given() map[string]int64 {
 	if len(e) == 0 {
 		return nil

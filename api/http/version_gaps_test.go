@@ -78,7 +78,7 @@ func TestErasedKeyNeverGetsAVersionAgain(t *testing.T) {
 	s.raises("LE039", `select leat.append_message('s', 'bob', '1', expected_versions => '{"ann": 2}')`)
 	require.Equal(t, "1", s.sql(`select leat.append_message('s', 'bob', '1', 0, expected_versions => '{"ann": 0}')`))
 
-	post(201, 0, 1, 2) // the expected versions of a client that treats the erased key as new
+	post(201, 0, 1, 2) // a client may treat the erased key as new, and expect versions 0, 1 and 2
 	require.Equal(t, "1..6 4=0 5=1 6=2 next 0", s.key("ann"))
 	for _, stale := range []int{0, 1, 2, 3} {
 		post(409, stale)

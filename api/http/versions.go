@@ -91,7 +91,8 @@ func (s *server) appended(c *call, key, dedupID string) (results []api.Published
 	return results, err
 }
 
-// beginRead checks the parameters that were parsed, and notes that the stream is in use.
+// beginRead returns the error from parsing the query parameters, if any. Otherwise it marks the stream as recently
+// used.
 func (s *server) beginRead(c *call) error {
 	if c.query.err != nil {
 		return c.query.err

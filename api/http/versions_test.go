@@ -152,7 +152,8 @@ func TestVersionsAreCheckedWithoutAppending(t *testing.T) {
 	s.raises("55P03", `set local lock_timeout = '1ms'; select leat.append_message('limits', 'a', '50')`)
 	require.NoError(t, tx.Rollback(t.Context()))
 
-	// A version check does not trust a snapshot that misses an append.
+	// A version check fails with a serialization error if an append has committed since its transaction's snapshot was
+	// taken.
 	tx, err = s.pool.BeginTx(t.Context(), pgx.TxOptions{BeginQuery: "begin isolation level repeatable read; select 1"})
 	require.NoError(t, err)
 	require.Equal(t, "2", s.sql(`select leat.key_offset('limits', 'a', leat.append_message('limits', 'a', '50', 1))`))

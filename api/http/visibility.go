@@ -19,7 +19,7 @@ func (s *server) may(c *call, need access.Right, channel string) bool {
 // hideForeignMembers removes the messages that the caller may not read from a lineage. The requested message stays, so
 // that the later access check fails if it is unreadable.
 func (s *server) hideForeignMembers(c *call, family *queries.Lineage) {
-	hidden := map[eventstore.MessageID]int{} // per message: how many are hidden on its path from the original
+	hidden := map[eventstore.MessageID]int{} // for each message, the number of hidden ones among it and its ancestors
 	var kept []queries.Member
 	for _, m := range family.Members {
 		hidden[m.ID] = hidden[m.ParentID]
@@ -34,7 +34,8 @@ func (s *server) hideForeignMembers(c *call, family *queries.Lineage) {
 	family.Members = kept
 }
 
-// visibleEvents removes the events of channels that the caller may not read, and such channels as targets of redrives.
+// visibleEvents removes the events of channels that the caller may not read. It also clears the data of redrive events
+// whose target is such a channel.
 func (s *server) visibleEvents(c *call, events []queries.Event) []queries.Event {
 	events = slices.DeleteFunc(slices.Clone(events), func(e queries.Event) bool { return !s.may(c, access.Read, e.Channel) })
 	for i, e := range events {
@@ -55,7 +56,7 @@ func vhostsOf(channels []queries.ChannelStatus) map[string]string {
 	vhosts := make(map[string]string, len(channels))
 	for i := range channels {
 		var attributes struct{ VHost string }
-		_ = json.Unmarshal(channels[i].AMQP, &attributes) // most channels have no AMQP attributes
+		_ = json.Unmarshal(channels[i].AMQP, &attributes) // ignore the error: most channels have no AMQP attributes
 		vhosts[channels[i].Name] = attributes.VHost
 	}
 	return vhosts

@@ -22,20 +22,21 @@ type InboxConfig struct {
 	// Consumer identifies the handler. Each handler of the same messages needs its own
 	// name.
 	Consumer string
-	// ID returns the id of a message, up to 1,000 bytes. Default: the UUID, or Leat's id of
-	// the origin if there is no UUID. Either way, a republished message counts as processed.
+	// ID returns the id by which a message is deduplicated, up to 1,000 bytes. Default: the UUID or, if there is none,
+	// Leat's id of the originally published message. Both survive republishing, so a republished message counts as
+	// already processed.
 	ID func(msg *message.Message) (string, error)
 }
 
-// Inbox makes the effects of each message in a PostgreSQL database happen exactly once. It
-// stores the message's id in the same transaction as the effects.
+// Inbox makes a handler's writes to a PostgreSQL database happen exactly once per message. It stores the message's id
+// in the same transaction as those writes.
 type Inbox struct {
 	pool  *pgxpool.Pool
 	inbox *inbox.Inbox
 	id    func(*message.Message) (string, error)
 }
 
-// NewInbox returns an inbox for the database with the effects. Create creates its table.
+// NewInbox returns an inbox in the database to which the handlers write. Call Create to create its table.
 func NewInbox(pool *pgxpool.Pool, config InboxConfig) (*Inbox, error) {
 	if pool == nil {
 		return nil, errors.New("new inbox: there is no pool")
@@ -100,9 +101,9 @@ func (b *Inbox) EnterTx(ctx context.Context, tx pgx.Tx, msg *message.Message) (f
 	return true, nil
 }
 
-// Prune deletes the ids of messages that this consumer processed longer than age ago, and
-// returns their number. Such a message would be processed again if it came again. So age
-// must be longer than the longest time between two deliveries of a message.
+// Prune deletes this consumer's records of processed messages that are older than the given age, and returns how many
+// it deleted. A pruned message would be processed again if redelivered, so the age must exceed the longest possible
+// time between two deliveries of a message.
 func (b *Inbox) Prune(ctx context.Context, age time.Duration) (int64, error) {
 	return b.inbox.Prune(ctx, b.pool, age)
 }

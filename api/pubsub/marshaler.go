@@ -64,7 +64,8 @@ func (m DefaultMarshaler) Marshal(topic string, msg *message.Message) (api.Messa
 	return out, setDelay(&out, msg.Metadata)
 }
 
-// content stores the payload in the field that keeps its bytes.
+// content stores the payload in out.Payload if it is JSON that can be embedded byte for byte, and otherwise in
+// out.PayloadBase64.
 func (m DefaultMarshaler) content(out *api.Message, payload []byte) {
 	content := api.NewContent(payload, m.ContentType, nil)
 	out.ContentType = m.ContentType

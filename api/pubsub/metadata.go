@@ -26,11 +26,12 @@ const (
 
 const (
 	maxHeaders   = 31 << 10 // the broker takes 32 KiB, and may add its trace context
-	maxErrorText = 2 << 10  // limit for a handler's error text; fits the headers even if escaped and stored twice
+	maxErrorText = 2 << 10  // limit on a handler's error text, so that two escaped copies fit in the headers
 )
 
-// headersOf shortens a handler's error if the headers are too large with it. Otherwise the broker would refuse a poisoned
-// message or a reply each time.
+// headersOf encodes a message's UUID and metadata as Leat headers. If they are too large, it truncates the handler
+// error text that Watermill adds to poisoned messages and replies. Otherwise the broker would reject such a message on
+// every retry.
 func headersOf(msg *message.Message) (json.RawMessage, error) {
 	if _, reserved := msg.Metadata[UUIDHeader]; reserved {
 		return nil, fmt.Errorf("metadata: the name %s is reserved for the UUID", UUIDHeader)

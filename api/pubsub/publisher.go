@@ -26,8 +26,8 @@ type PublisherConfig struct {
 	Gather client.PublisherConfig
 	// CloseTimeout is how long Close waits for running calls. Default: 30 s.
 	CloseTimeout time.Duration
-	// AutoCause makes a received message the cause of those that are published with its context.
-	// Their subscribers then find CausedByHeader in the metadata. Default: false.
+	// AutoCause records a received message as the cause of any message published with its context. Subscribers see the
+	// cause in the CausedByHeader metadata. Default: false.
 	AutoCause bool
 }
 
@@ -73,9 +73,9 @@ func NewPublisher(leat *client.Client, config PublisherConfig, logger watermill.
 // 10,000 messages or 8 MiB needs several requests, and may then store only some of them. An *api.Problem means that the
 // broker rejected a request. After a *client.UnansweredError, the outcome is unknown.
 //
-// The context of the first message can cancel the call, unless it derives from that of a received message, because an
-// ack or the Timeout middleware cancels such a context before the handler's results are published. Gather.RetryFor
-// still limits the retries, and Close ends every call.
+// Canceling the first message's context cancels the call. The exception is a context derived from a received message:
+// its cancellation is ignored, because an ack or the Timeout middleware cancels it before the handler's results are
+// published. Gather.RetryFor still limits the retries, and Close ends every call.
 func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
@@ -105,8 +105,8 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	return nil
 }
 
-// publishContext detaches the context of a message that came from a Subscriber, or from a
-// router on any transport.
+// publishContext returns the context to publish with. If ctx belongs to a message received from a Subscriber, or by a
+// router on any transport, the result ignores its cancellation.
 func publishContext(ctx context.Context) context.Context {
 	if _, received := FromContext(ctx); received || message.SubscriberNameFromCtx(ctx) != "" {
 		return context.WithoutCancel(ctx)

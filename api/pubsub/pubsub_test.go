@@ -387,7 +387,7 @@ func TestSubscriptionEnds(t *testing.T) {
 	require.Equal(t, eventstore.ChannelNotFound, problem.Code)
 }
 
-// picky refuses messages of another kind.
+// picky fails to unmarshal messages with the routing key "bad".
 type picky struct{ pubsub.DefaultMarshaler }
 
 func (p picky) Unmarshal(received pubsub.Received) (*message.Message, error) {

@@ -21,8 +21,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// Goroutines of the suite may stay until the end. In tests with many subscribers or
-	// restarts, a subscriber may still hold a message that the test does not read.
+	// Exempt some goroutines of Watermill's test suite from the leak check. In tests with many subscribers or restarts,
+	// they may stay blocked on a message that the test never reads.
 	suites := []goleak.Option{
 		goleak.IgnoreAnyFunction("github.com/ThreeDotsLabs/watermill/internal/subscriber.(*multiplier).Subscribe.func2"),
 		goleak.IgnoreAnyFunction("github.com/ThreeDotsLabs/watermill/internal/subscriber.(*multiplier).Subscribe.func3"),

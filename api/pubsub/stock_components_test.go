@@ -28,7 +28,7 @@ func TestStockComponents(t *testing.T) {
 	t.Parallel()
 	compare(t, map[string]scenario{
 		"CQRS": withCQRS, "RequestReply": withRequestReply, "Metrics": withMetrics,
-		"Delay": func(a *application) []string { // uses an elapsed delay, because only queues honor delays; see TestDelays
+		"Delay": func(a *application) []string { // uses a negative delay, because only queues honor delays; see TestDelays
 			delayed, err := delay.NewPublisher(a.pub, delay.PublisherConfig{
 				DefaultDelayGenerator: func(delay.DefaultDelayGeneratorParams) (delay.Delay, error) { return delay.For(-time.Second), nil },
 			})
@@ -81,7 +81,7 @@ type (
 	orderPlaced struct{ Item string }
 )
 
-// commands returns a bus whose commands reach the handler through the topic in.
+// commands returns a command bus that sends commands to the handler through the application's input topic.
 func (a *application) commands(handler cqrs.CommandHandler) *cqrs.CommandBus {
 	bus, err := cqrs.NewCommandBusWithConfig(a.pub, cqrs.CommandBusConfig{
 		Marshaler:            cqrs.JSONMarshaler{},
@@ -108,8 +108,8 @@ func (a *application) events(topic string) *cqrs.EventBus {
 	return bus
 }
 
-// withCQRS sends a command, whose event passes an event processor and a group processor. Each handler publishes with a
-// context that has ended.
+// withCQRS sends a command, and passes the resulting event through Watermill's event processor and then its event group
+// processor. Each handler publishes with an already canceled context.
 func withCQRS(a *application) []string {
 	a.router.AddMiddleware(middleware.InstantAck)
 	forward := func(topic string) func(context.Context, *orderPlaced) error {
@@ -143,7 +143,8 @@ func withCQRS(a *application) []string {
 	return a.expect(1, a.router, func() { require.NoError(a.t, bus.Send(a.t.Context(), placeOrder{"tea"})) })
 }
 
-// withRequestReply gets a result and an error, from a handler that has exceeded its timeout.
+// withRequestReply runs Watermill's request-reply component with a handler that exceeds its timeout. It returns the
+// result and the error that the requester receives.
 func withRequestReply(a *application) (replies []string) {
 	a.router.AddMiddleware(middleware.Timeout(time.Millisecond))
 	backend, err := requestreply.NewPubSubBackend(requestreply.PubSubBackendConfig{

@@ -44,7 +44,8 @@ var onlyQueues = []string{
 	"PoisonQueueAndLongError", "PoisonQueueWithFilter", "RandomFailAndPanic", "Recoverer", "Throttle", "Timeout",
 }
 
-// compare runs each scenario on Watermill's in-memory transport, and on each kind of topic that can make a difference.
+// compare checks that each scenario has the same outcome on Leat as on Watermill's in-memory transport. It tests
+// queues, and also streams and exchanges where the kind of topic can matter.
 func compare(t *testing.T, scenarios map[string]scenario) {
 	t.Helper()
 	leat := setup(t)
@@ -106,7 +107,7 @@ func (a *application) send(pub message.Publisher, topic string, payloads ...stri
 	}
 }
 
-// expect runs r, calls send, and describes the first n messages of the topic out.
+// expect starts r, calls send, and returns a text summary of each of the first n messages on the output topic.
 func (a *application) expect(n int, r runner, send func()) []string {
 	messages, err := a.sub.Subscribe(a.t.Context(), a.out)
 	require.NoError(a.t, err)
@@ -131,7 +132,8 @@ func (a *application) describe(n int, messages <-chan *message.Message) (list []
 	return slices.Sorted(slices.Values(list))
 }
 
-// handle routes payloads from in to out, and describes the first n results.
+// handle publishes the space-separated payloads to the input topic, runs them through the handler and middleware, and
+// returns a summary of the first n messages on the output topic.
 func (a *application) handle(n int, payloads string, handler message.HandlerFunc, all ...message.HandlerMiddleware) []string {
 	a.router.AddHandler("work", a.in, a.sub, a.out, a.pub, func(msg *message.Message) ([]*message.Message, error) {
 		a.calls.Add(1)
@@ -165,7 +167,7 @@ func outlasting(handler message.HandlerFunc) message.HandlerFunc {
 	}
 }
 
-// keys is a repository for the Deduplicator. Watermill's own never ends its goroutine.
+// keys stores the keys seen by Watermill's Deduplicator. It replaces the default repository, which leaks a goroutine.
 type keys struct{ sync.Map }
 
 func (k *keys) IsDuplicate(_ context.Context, key string) (bool, error) {
@@ -241,8 +243,8 @@ func TestStockMiddleware(t *testing.T) {
 	})
 }
 
-// A router may take its messages from another transport. Outside a handler, the context of a message can cancel
-// Publish.
+// A message's canceled context aborts Publish, unless it is the context of a received message. That includes messages
+// that a router received from another transport.
 func TestContextOfPublish(t *testing.T) {
 	t.Parallel()
 	leat := setup(t)

@@ -88,7 +88,7 @@ type Subscriber struct {
 	logger watermill.LoggerAdapter
 
 	stop   context.CancelFunc                                          // ends all subscriptions
-	joined func(context.Context) (context.Context, context.CancelFunc) // returns a context that stop cancels, too
+	joined func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also canceled when the subscriber stops
 
 	mu            sync.Mutex
 	closed        bool
@@ -138,7 +138,8 @@ func (s *Subscriber) SubscribeInitialize(topic string) error {
 	return nil
 }
 
-// initialize returns the number of the group's partitions in a stream.
+// initialize creates the channels, link or replication point that a subscription to the topic needs. For a consumer
+// group on a stream, it returns the number of partitions.
 func (s *Subscriber) initialize(ctx context.Context, topic string) (partitions int, err error) {
 	topics := s.config.Topics
 	if !topics.MustExist {
@@ -156,7 +157,8 @@ func (s *Subscriber) initialize(ctx context.Context, topic string) (partitions i
 	}
 }
 
-// defaultPartitions is greater than the usual number of members in a group.
+// defaultPartitions is the partition count of a new consumer group. It exceeds the usual number of members, so that
+// each gets a partition.
 const defaultPartitions = 16
 
 // point creates the group's replication point if it does not exist.

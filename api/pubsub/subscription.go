@@ -66,7 +66,7 @@ func (s *subscription) consume(ctx context.Context) error {
 	return s.subscriber.leat.Consume(ctx, queue, client.ConsumeConfig{
 		Concurrency: config.Concurrency, Prefetch: config.Prefetch, Grace: config.CloseTimeout, FailFast: true,
 		OnConsuming: func(api.ConsumingFrame) { s.begun() }, OnLost: s.lost,
-		Logger: slog.New(slog.DiscardHandler), // Watermill logs the failures of handlers
+		Logger: slog.New(slog.DiscardHandler), // silenced, because Watermill already logs handler failures
 	}, func(ctx context.Context, d api.Delivery) error {
 		acked, err := s.offer(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,
@@ -117,8 +117,8 @@ var (
 	errNoResponse = errors.New("neither acked nor nacked")
 )
 
-// offer delivers a message, and waits for its ack or nack. The context of the message ends
-// after that, or with the caller's context, or with ctx.
+// offer delivers a message and waits for its ack or nack. The message's context is canceled once that arrives, or
+// earlier if ctx or the context passed to Subscribe ends.
 func (s *subscription) offer(ctx context.Context, received Received) (acked bool, err error) {
 	msg, err := s.subscriber.config.Unmarshaler.Unmarshal(received)
 	if err != nil {
@@ -140,8 +140,8 @@ func (s *subscription) offer(ctx context.Context, received Received) (acked bool
 	}
 }
 
-// await waits for the ack or nack. When the caller's context ends, the message's context
-// ends, too, but the handler may still ack the message.
+// await waits for the message's ack or nack. If the context passed to Subscribe ends, it cancels the message's context
+// but keeps waiting, because the handler may still ack.
 func (s *subscription) await(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
 	given := s.given
 	for {

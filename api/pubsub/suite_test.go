@@ -28,8 +28,8 @@ type claim struct {
 	features tests.Features
 }
 
-// claims are the tested configurations by name. The suite nacks the first message of a FIFO
-// queue some hundred times. This would take minutes with growing retry delays.
+// claims are the tested configurations by name. The FIFO one overrides the retry policy: Watermill's suite nacks the
+// first message hundreds of times, which would take minutes with growing retry delays.
 var claims = map[string]claim{
 	"Queues": {
 		topics:   pubsub.Topics{Kind: pubsub.Queues},
@@ -58,8 +58,8 @@ var claims = map[string]claim{
 	},
 }
 
-// TestSuite runs Watermill's universal test suite. With the complete number of messages and
-// subscribers, it also restarts the broker.
+// TestSuite runs Watermill's universal test suite. Without -short, it uses the full number of messages and subscribers,
+// and also tests a broker restart.
 func TestSuite(t *testing.T) { // not parallel: a broker restart disrupts all subtests
 	eachClaim(t, testing.Short(), func(t *testing.T, broker *broker, features tests.Features, group tests.ConsumerGroupPubSubConstructor) {
 		if !testing.Short() {

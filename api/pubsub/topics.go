@@ -89,8 +89,8 @@ func (t Topics) spec() api.ChannelSpec {
 	}
 }
 
-// maxDeliveries, baseDelay and maxDelay suit Watermill, which nacks a message any number of
-// times, and expects it again at once.
+// maxDeliveries, baseDelay and maxDelay are the default retry policy of declared queues. They allow many quick retries,
+// because Watermill may nack a message any number of times and expects immediate redelivery.
 const (
 	maxDeliveries = 1000
 	baseDelay     = api.Duration(10 * time.Millisecond)
@@ -151,9 +151,8 @@ func codeOf(err error) domain.Code {
 	return ""
 }
 
-// bind creates the queue of a group, and a link from the exchange to the queue. If another
-// link exists already, bind does not change it, because this link selects the group's
-// messages.
+// bind creates a consumer group's queue and links the exchange to it. An existing link between the two is left as it
+// is, because its match rule decides which messages the group gets.
 func bind(ctx context.Context, leat *client.Client, topics Topics, topic, group string) error {
 	queue := topics.groupQueue(topic, group)
 	if err := declare(ctx, leat, queue, topics.queue()); err != nil {

@@ -18,7 +18,8 @@ import (
 // ArchiveOff is the value of Config.Archive that ends continuous archiving for the whole database.
 const ArchiveOff = "off"
 
-// checkArchive brings the location of the archive into its normal form. Afterwards, Archive is a location or empty.
+// checkArchive validates the archive settings and normalizes the location in c.Archive. It replaces the value "off"
+// with "", and sets the flag that stops archiving.
 func (c *Config) checkArchive() (err error) {
 	switch {
 	case c.ArchiveInterval < 0:
@@ -33,8 +34,8 @@ func (c *Config) checkArchive() (err error) {
 	return nil
 }
 
-// prepareArchive records in the database which archive must have events before retention drops them. If Config.Archive
-// is unset, the recorded archive is kept.
+// prepareArchive records in the database the archive to which events must be written before retention may drop them. If
+// Config.Archive is unset, the previously recorded archive is kept.
 func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	if config.unarchive {
 		erasures, err := archive.Unfollow(ctx, b.pool)

@@ -76,8 +76,8 @@ func TestArchiverErasesEffects(t *testing.T) {
 	_, err = archive.Verify(ctx, archive.VerifyConfig{Dir: dir})
 	require.NoError(t, err)
 
-	// The erased invoice's causes can still be proved, although the log's hash covers them together with its erased
-	// dedup id.
+	// A proof can still show which messages caused the erased invoice, although the log hashed those causes together
+	// with the dedup id, which is now erased.
 	m, err = b.queries.Message(ctx, invoice)
 	require.NoError(t, err)
 	require.Empty(t, m.Payload)

@@ -107,7 +107,8 @@ func (m *archiveModel) publish() {
 	}
 }
 
-// ack leaves some messages in their queues, so that retention keeps their events.
+// ack acks messages in a random subset of the queues. The rest stay unacked, so that retention has to keep their
+// events.
 func (m *archiveModel) ack() {
 	queues := []string{"{q,copies}", "{q,copies}", "{q}", "{copies}"}[m.random.IntN(4)]
 	m.Log("ack", queues)
@@ -140,7 +141,8 @@ func (m *archiveModel) index() {
 	require.NoError(m, views.Snapshot(m.Context(), time.Minute))
 }
 
-// project lets the projection of causes catch up, as a running broker does.
+// project runs the asynchronous projections, including the index of message causes, until they have caught up with the
+// log.
 func (m *archiveModel) project() {
 	settled, err := m.store.SettledPosition(m.Context())
 	require.NoError(m, err)
@@ -199,8 +201,8 @@ func (m *archiveModel) requestFor(chosen *modelMessage) commands.EraseRequest {
 		request.Headers = fmt.Appendf(nil, `{"of": %q}`, chosen.of)
 	default:
 		request.RoutingKey = &chosen.key
-		// A routing key still matches an erased message until its archive file is rewritten. The model cannot predict
-		// whether the messages that it caused would be erased, so do not ask for that.
+		// A routing key still matches an erased message until its archive file is rewritten. In that case, do not
+		// cascade the erasure to the messages that it caused, because the model cannot predict the result.
 		if slices.ContainsFunc(m.messages, func(x *modelMessage) bool { return x.pending && x.key == chosen.key }) {
 			request.WithEffects = false
 		}
@@ -230,8 +232,8 @@ func (m *archiveModel) listed() []archive.File {
 	return manifest.Files
 }
 
-// damage damages an archive file. It keeps a backup only if the log has begun to drop the file's events; the broker
-// must repair all other files.
+// damage corrupts a random archive file. It keeps a backup only if retention has begun to drop the file's events from
+// the log. Otherwise the broker is expected to repair the file from the log.
 func (m *archiveModel) damage() {
 	files := m.listed()
 	if len(files) == 0 {
@@ -258,7 +260,8 @@ func (m *archiveModel) damage() {
 	}
 }
 
-// dying is a source that simulates a crash of its caller before or after one of its calls.
+// dying wraps the archiver's event source. It simulates an archiver crash by ending the calling goroutine just before
+// or after a chosen method call.
 type dying struct {
 	logSource
 	left *int

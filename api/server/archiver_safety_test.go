@@ -94,7 +94,7 @@ func (s *tiers) state() *queries.Archive {
 	return a
 }
 
-// archived returns the lines of an archive that has to pass its verification.
+// archived requires the archive to pass verification, and returns its events, one per line.
 func (s *tiers) archived() (text string) {
 	_, err := archive.Verify(s.Context(), archive.VerifyConfig{Dir: s.dir})
 	require.NoError(s, err)

@@ -66,7 +66,7 @@ func TestArchiver(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, state().Erasures)
 
-	// Retrying an interrupted erasure stops the archiver from waiting for it.
+	// The archiver waits for an interrupted erasure to finish. A successful retry of that erasure must end the wait.
 	interrupted, interrupt := context.WithCancel(ctx)
 	defer interrupt()
 	_, err = b.commands.Erase(interrupted, commands.EraseRequest{RoutingKey: new("k"), Progress: func(e commands.Erasure) {

@@ -184,8 +184,8 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 		group.Go(func() error { return b.serveMetrics(failed, config.metricsListener) })
 	}
 
-	// The end of commands.Run ends waiting polls, so that the HTTP server can finish. Before that,
-	// push consumers release their messages.
+	// Stopping commands.Run ends the pending long polls, which lets the HTTP server shut down. It has its own context
+	// so that push consumers can release their messages first.
 	working, stopWorking := context.WithCancel(failed)
 	defer stopWorking()
 	group.Go(func() error { return b.commands.Run(working) })

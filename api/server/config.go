@@ -47,13 +47,13 @@ type Config struct {
 	Partition       time.Duration   // how long new events go to the same partition of the log; default a quarter of Retention, from an hour to a week
 	InputBudget     int64           // memory limit for input being read or stored, over all transports; default 96 MiB
 	DiskBudget      int64           // size limit of the database in bytes; default: the disk of a private PostgreSQL, no limit for another server
-	DiskReserve     int             // percent of the disk or budget that publishes leave free, see leastReserve and mostReserve; default 5
+	DiskReserve     int             // percent of the disk or DiskBudget kept free (limits: leastReserve, mostReserve); default 5
 	Archived        bool            // with Retention: keep events that are not in an archive
 	Archive         string          // directory or s3://bucket/prefix to which the log is archived continuously, or ArchiveOff; default: this broker does not archive
 	ArchiveInterval time.Duration   // maximum delay before an event is archived; default an hour
 	Seal            time.Duration   // maximum delay until an event is hash-chained; default: a minute with a signing key, else never
 	NoSeal          bool            // disables the hash-chaining of the log that a signing key turns on by default
-	SigningKey      string          // file with the keys that sign checkpoints; default signing.key in Data, which a new private PostgreSQL gets
+	SigningKey      string          // checkpoint key file; default signing.key in Data, created with a new private PostgreSQL
 	Idle            bool            // leave the projections to other brokers of the database
 	Durable         *bool           // has no effect: the queue views always survive a crash of PostgreSQL
 	Serving         func()          // called when the broker starts serving requests; default: none

@@ -70,7 +70,8 @@ func (b *broker) configure(ctx context.Context, config Config) error {
 	}
 }
 
-// configuringActor names the broker in the events of its configuration.
+// configuringActor returns the actor (leat@host) recorded in the events that the broker appends when it applies its
+// configuration file.
 func configuringActor() string {
 	host, _ := os.Hostname() // on error, the actor is just leat@
 	return "leat@" + host

@@ -105,7 +105,8 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger) (resu
 	return migrateIf(ctx, pool, logger, nil)
 }
 
-// migrateIf is Migrate with the check of migrations.UpgradeIf.
+// migrateIf brings the schema to the version of this binary. When it upgrades an existing database, it runs the
+// optional check function against the new schema, and rolls the upgrade back if that fails.
 func migrateIf(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(context.Context, pgx.Tx) error) (result migrations.Result, err error) {
 	err = untilUnused(ctx, pool, logger, func() (err error) {
 		result, err = migrations.UpgradeIf(ctx, pool, logger, check, Functions()...)

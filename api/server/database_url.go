@@ -15,7 +15,7 @@ import (
 func withoutSecrets(database string) string {
 	parsed, err := pgsession.Parse(database)
 	if err != nil {
-		return "" // the broker could not have connected with it
+		return "" // not expected: the broker could not have connected with an invalid URL
 	}
 	config := parsed.Pool.ConnConfig
 	address := url.URL{Scheme: "postgres", User: url.User(config.User), Path: "/" + config.Database}

@@ -12,9 +12,9 @@ import (
 
 const (
 	diskEvery   = time.Second
-	budgetEvery = 5 * time.Second // measuring the size makes PostgreSQL stat every file
-	// Limits of the reserved disk space. The WAL of a private PostgreSQL and the growth between two checks need
-	// leastReserve, or a quarter of a very small disk.
+	budgetEvery = 5 * time.Second // less frequent: measuring the database size makes PostgreSQL stat every file
+	// Bounds on the disk space that is kept free. The lower bound leaves room for a private PostgreSQL's WAL and for
+	// growth between two checks. On a very small disk, a quarter of the disk is the lower bound instead.
 	leastReserve = 1 << 30
 	mostReserve  = 4 << 30
 )

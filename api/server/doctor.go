@@ -36,7 +36,7 @@ type doctor struct {
 	tasks   *eventstore.Tasks
 	ahead   time.Duration // tests add this to the age of open transactions
 
-	retained *eventstore.Retention // nil: the settings are unknown
+	retained *eventstore.Retention // the broker's retention settings; nil if unknown
 
 	role     string // database role of the session
 	state    alerts.State
@@ -126,7 +126,7 @@ func (d *doctor) connection(ctx context.Context) bool {
 	return true
 }
 
-// schema compares the server and the schema with this binary.
+// schema checks that the PostgreSQL server and the schema version are compatible with this binary.
 func (d *doctor) schema(ctx context.Context) bool {
 	state, err := migrations.Inspect(ctx, d.pool, Functions()...)
 	prefix, shared, failed := migrations.RolePrefix(ctx, d.pool)
@@ -159,8 +159,8 @@ func (d *doctor) schema(ctx context.Context) bool {
 	return err == nil && state.From == state.To
 }
 
-// queueViews looks for lost views, and compares a sample of them with the log. The console polls the doctor, so comparing all is
-// left to leat verify.
+// queueViews checks that the queue read models do not need a rebuild, and compares a sample of them with the log. A
+// full comparison is left to leat verify, because the console runs these checks repeatedly.
 func (d *doctor) queueViews(ctx context.Context) {
 	alive, err := d.views.Alive(ctx)
 	var sample projections.Sample
@@ -228,7 +228,7 @@ func (d *doctor) maintenance() {
 }
 
 func (d *doctor) database(ctx context.Context) {
-	// Open transactions are covered by the alert rules.
+	// MaxInt64 disables the check for long-open transactions, which the alert rules already report.
 	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+pgsession.BesidePool, math.MaxInt64)
 	guarantee, failed := d.queries.Guarantee(ctx)
 	if err = errors.Join(err, failed); err != nil {

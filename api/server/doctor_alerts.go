@@ -34,7 +34,7 @@ func (d *doctor) observe(ctx context.Context) {
 	d.state.Status.Now = d.state.Status.Now.Add(d.ahead)
 }
 
-// alerted adds the alerts of a check, and reports whether there are any.
+// alerted adds the named check's firing alerts to the doctor's report, and reports whether there were any.
 func (d *doctor) alerted(name string) bool {
 	firing := d.state.Firing(name)
 	for _, alert := range firing {

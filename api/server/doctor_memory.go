@@ -11,7 +11,8 @@ import (
 	"strings"
 )
 
-// Each PostgreSQL session caches Leat's query plans, and metadata for every partition that it has opened.
+// Estimates of a PostgreSQL session's memory: a fixed amount that includes Leat's cached query plans, plus cached
+// metadata for each log partition that it has opened.
 const (
 	sessionBytes   = 16 << 20
 	partitionBytes = 64 << 10
@@ -29,7 +30,8 @@ select pg_size_bytes(current_setting('shared_buffers')),
        least($1 * greatest((select count(*) from leat.brokers b where b.until > clock_timestamp()), 1), current_setting('max_connections')::integer),
        (select count(*) from pg_catalog.pg_inherits i where i.inhparent = 'leat.events'::regclass)`
 
-// SQL has no other way to learn the memory of the server's machine or container. It works for a superuser, on Linux.
+// serverMemorySQL reads the memory size of PostgreSQL's machine or container from /proc and /sys, since SQL offers no
+// other way to get it. It works for a superuser, on Linux.
 const serverMemorySQL = `-- server.serverMemory
 select coalesce(pg_read_file('/proc/meminfo', 0, 100, true), ''), coalesce(pg_read_file('/sys/fs/cgroup/memory.max', 0, 100, true), '')`
 

@@ -148,7 +148,7 @@ func TestDoctor_System(t *testing.T) {
 	execute(t, pool, `delete from leat.litter; select pg_stat_force_next_flush(), pg_reload_conf()`)
 
 	var sick api.Examination
-	require.Eventually(t, func() bool { // settings and statistics take a moment
+	require.Eventually(t, func() bool { // retry: PostgreSQL reloads settings and updates statistics asynchronously
 		sick = examined(t, server.URL())
 		wrong := 0
 		for _, check := range sick.Checks {
@@ -165,7 +165,7 @@ func TestDoctor_System(t *testing.T) {
 		}
 		require.True(t, found, "%d: %+v", i, sick)
 	}
-	done := map[string]bool{"": true} // one transaction causes two findings
+	done := map[string]bool{"": true} // apply each fix once: one open transaction causes two findings
 	for _, check := range sick.Checks {
 		switch {
 		case done[check.Mend]:

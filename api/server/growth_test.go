@@ -24,10 +24,11 @@ const (
 	catalog = "catalog"
 )
 
-// An operation costs the same, with all its pages, after the history, the backlog or the catalog has grown tenfold. The
-// only exceptions are those in the table of docs/operations/performance.md, and each of them has to be true.
+// An operation's cost, summed over all its result pages, stays the same after the log history, the queue backlog or the
+// channel catalog has grown tenfold. The only exceptions are listed in docs/operations/performance.md, and the cost of
+// each of those must really grow.
 //
-// With -v, the test lists the steps that grow as they may, and those that come near their limit.
+// With -v, the test lists the steps whose cost grew as permitted, and those that came close to their limit.
 func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests would only slow it down
 	allowed, size := exceptions(t), dbtest.Rounds(1, 4)
 	r := startTour(t, allowed)
@@ -35,7 +36,7 @@ func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests
 	r.grow(backlog, size)
 	r.grow(history, 4*size-1) // one portion of data short, because the measured workload adds one
 	before := r.take("", nil)
-	grown := map[string][]string{} // per operation whose cost may grow: the dimensions with which it did
+	grown := map[string][]string{} // per operation whose cost may grow: the kinds of data that did raise it
 	for _, dimension := range []string{history, backlog, catalog} {
 		if dimension == history {
 			r.grow(history, 40*size-1)
@@ -46,7 +47,7 @@ func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests
 		after := r.take(dimension, before)
 		for _, c := range compare(before, after) {
 			switch excepted := slices.Contains(allowed[c.step.exception], dimension); {
-			case excepted && (c.share() > 1 || c.large.total() > c.small.total()+2*blockAllowance): // a large fixed cost can hide growth from the ratio
+			case excepted && (c.share() > 1 || c.large.total() > c.small.total()+2*blockAllowance): // also check the absolute increase: a large fixed cost can hide growth in a ratio
 				grown[c.step.exception] = append(grown[c.step.exception], dimension)
 				t.Logf("grows with the %s, as listed: %v", dimension, c)
 			case c.share() > 1:
@@ -87,13 +88,14 @@ func compare(before, after costs) (changes []change) {
 	return changes
 }
 
-// An operation may read twice the blocks, because indexes get deeper. The allowances cover what depends on the state of
-// a table and not on its size, such as a page split, and statements that open a bounded number of partitions.
+// After the database has grown, an operation may read twice as many pages (blocks), because indexes get deeper. These
+// extra allowances cover costs unrelated to table size, such as a page split, and statements that open a bounded number
+// of partitions.
 const (
 	blockAllowance = 40
 	lockAllowance  = 8
-	// keyIndexAllowance is the extra blocks that a search of the key index may read. However long the log is, up to 20
-	// index segments await merging, and a search probes each with a few terms.
+	// keyIndexAllowance is the number of extra pages that a search of the routing key index may read. However long the
+	// log is, up to 20 index segments may be waiting to be merged, and a search looks up a few terms in each.
 	keyIndexAllowance = 20 * 8
 )
 
@@ -153,7 +155,7 @@ func TestTourTakesEveryRoute(t *testing.T) {
 		pattern := regexp.MustCompile(`\\\{\w+\\\}`).ReplaceAllString(regexp.QuoteMeta(path), `[^/? ]+`)
 		for method, operation := range document.Paths[path] {
 			route := regexp.MustCompile(`(?i)^` + method + " " + pattern + `([? ]|$)`)
-			taken := operation.Deprecated || slices.ContainsFunc(requests, route.MatchString) // an alias has its successor's handler
+			taken := operation.Deprecated || slices.ContainsFunc(requests, route.MatchString) // a deprecated alias needs no step: it shares its successor's handler
 			assert.True(t, taken, "testdata/tour.txt has no step for %s %s", strings.ToUpper(method), path)
 		}
 	}

@@ -39,7 +39,8 @@ func TestEveryTableWorksBesideAPublicationForAllTables(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, tables, "leat.queue_runs")
 	for _, table := range tables {
-		// The executor checks the replica identity when it starts, before any trigger.
+		// EXPLAIN is enough to detect a table without a replica identity: PostgreSQL checks it at executor startup,
+		// before any trigger runs.
 		execute(t, pool, "explain delete from "+table)
 	}
 	_, err = pool.Exec(t.Context(), "create table leat.keyless (n integer); explain delete from leat.keyless")

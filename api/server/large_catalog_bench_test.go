@@ -14,8 +14,8 @@ import (
 	"leat/projections"
 )
 
-// growCatalogSQL logs 10,000 channels and 100,000 temporary queues, each linked from the exchange 1.
-// They are copies of the channels 1 to 4.
+// growCatalogSQL appends events that declare 10,000 channels, and that declare and delete 100,000 queues. Each copies
+// the definition of one of the channels with ids 1 to 4, and is linked from the exchange with id 1.
 const growCatalogSQL = `
 insert into leat.events (kind, channel_id, actor, data)
 select x.kind::leat.event_kind, x.channel, 'test', x.data
@@ -64,8 +64,8 @@ func catalogBroker(b *testing.B, large bool) (*commands.Broker, *pgxpool.Pool) {
 	return broker, pool
 }
 
-// BenchmarkLargeCatalog compares commands and doctor beside 10,000 channels and 100,000 deleted queues with an
-// empty catalog.
+// BenchmarkLargeCatalog times commands and doctor in two databases: one with 10,000 channels and 100,000 deleted
+// queues, and one with an empty catalog.
 func BenchmarkLargeCatalog(b *testing.B) {
 	var (
 		brokers [2]*commands.Broker

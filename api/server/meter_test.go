@@ -61,7 +61,7 @@ type step struct {
 	line      string
 	exception string // the row of docs/operations/performance.md that lets this step's cost grow, if any
 	timed     bool   // timing-dependent, so each statement is judged separately
-	statement string // set for a timing-dependent step
+	statement string // the SQL statement; set only if the step's statements are measured separately
 }
 
 // loops is the step for background work outside the periodic tasks: serving subscriptions, relays and mirrors, and
@@ -73,8 +73,8 @@ type (
 	inMeter struct{} // marks the meter's own statements
 )
 
-// meter is a pgx tracer that adds up the cost of all statements of a step. PostgreSQL counts blocks for each session, so
-// other sessions do not disturb it.
+// meter is a pgx tracer that measures the pages read and locks held by each test step's statements. PostgreSQL counts
+// page reads per session, so other sessions do not affect the result.
 type meter struct {
 	mu        sync.Mutex
 	step      *step // nil: the meter is off
@@ -85,7 +85,8 @@ type meter struct {
 	err       error
 }
 
-// costs holds one total per step, or one entry per statement run for timing-dependent steps.
+// costs holds the measured database work of each test step: one total, or one entry per executed statement if the
+// number of statements depends on timing.
 type costs map[step][]cost
 
 // rehearsalScope says how often a session warms up a statement's plans. These warm-ups take most of the test's time.
@@ -94,7 +95,7 @@ type rehearsalScope int
 const (
 	never rehearsalScope = iota
 	oncePerTour
-	oncePerStep // warm up plans in each step, where an SQL function may take another branch
+	oncePerStep // warm up query plans again in each step, as an SQL function may branch differently
 )
 
 type rehearsal struct {
@@ -257,7 +258,8 @@ func (m *meter) after(ctx context.Context, conn *pgx.Conn) {
 	s.step, s.cost = nil, cost{}
 }
 
-// enter returns the step of a statement, and whether the session still has to warm up its plans.
+// enter returns the test step that a statement's cost is charged to, or nil, and whether this connection must first
+// warm up the statement's query plans.
 func (m *meter) enter(loop bool, conn *pgx.Conn, sql string) (s *step, rehearse bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -277,7 +279,8 @@ func (m *meter) enter(loop bool, conn *pgx.Conn, sql string) (s *step, rehearse 
 	return s, rehearse
 }
 
-// count notes the locks that the transaction holds, and the blocks that it has read since the last count.
+// count records how many locks the transaction holds, and how many table and index pages it has read since the previous
+// call.
 func (s *session) count(p *probe) {
 	if s.counted == nil {
 		return
@@ -307,7 +310,7 @@ func (m *meter) note(s *session) {
 	}
 }
 
-// check keeps the error of a probe, unless a cancelled statement has closed the connection.
+// check records any error from the meter's own queries, unless a cancelled statement has closed the connection.
 func (m *meter) check(p *probe) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -316,7 +319,7 @@ func (m *meter) check(p *probe) {
 	}
 }
 
-// probe runs the meter's own statements, up to the first error.
+// probe runs the queries that take the cost measurements, and skips further ones after the first error.
 type probe struct {
 	ctx  context.Context //nolint:containedctx // a probe lasts for one call of the tracer
 	conn *pgx.Conn
@@ -333,9 +336,10 @@ func (p *probe) exec(sql string) {
 	}
 }
 
-// The counters only grow during a transaction, even if a part of it is rolled back. Relations below 16384 are
-// PostgreSQL's own. Locks on indexes do not count: planning takes all of them, and a session may have its plans already.
-// The seed makes a statement that samples at random pick the same rows in each run of the test.
+// countersSQL returns the pages that the current transaction has read from each relation, and its number of table and
+// advisory locks. Page counts never decrease, even after a rollback to a savepoint. It skips system relations (OIDs
+// below 16384). It also skips index locks, which depend on whether plans are cached, because planning locks every
+// index. The setseed call makes statements that sample at random pick the same rows in each test run.
 const countersSQL = `
 select (select coalesce(json_object_agg(c.relname, pg_stat_get_xact_blocks_fetched(c.oid)), '{}')
         from pg_class c
@@ -356,8 +360,9 @@ func (p *probe) read() (blocks map[string]int, locks int) {
 // firstGenericPlan is the execution in which PostgreSQL first plans a statement without its arguments.
 const firstGenericPlan = 6
 
-// rehearse runs statements and rolls them back until PostgreSQL has tried both kinds of plans, so that the real run has
-// the plans of a broker that has been up for a while. It returns the locks of the run that makes the generic plans.
+// rehearse repeatedly runs and rolls back the statements until PostgreSQL has tried both custom and generic plans, so
+// that the measured run uses the plans of a warmed-up broker. It returns the lock count of the run that creates the
+// generic plans.
 func (p *probe) rehearse(batch []*pgx.QueuedQuery) (locks int) {
 	p.exec("savepoint rehearsal")
 	var failed error // not reported here, since the real run fails too

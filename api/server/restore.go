@@ -18,9 +18,8 @@ import (
 	"leat/projections"
 )
 
-// Restore fills an empty database from an archive: that of config.DatabaseURL, or else a private
-// one in config.Data. Archives hold no credentials, so an administrator gets a new token in
-// config.TokenFile.
+// Restore fills an empty database from an archive. The target is config.DatabaseURL if set, or else a private
+// PostgreSQL in config.Data. Archives hold no credentials, so it writes a new administrator token to config.TokenFile.
 func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (result archive.Restored, err error) {
 	config = config.withDefaults()
 	restore, err := archive.NewRestore(ctx, from)

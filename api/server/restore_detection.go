@@ -20,8 +20,9 @@ type restoreGate struct {
 const recoveringSQL = `-- server.recovering
 select pg_is_in_recovery()`
 
-// check rejects a server that is still recovering: its sessions survive the promotion, and would not be checked
-// again. It admits a connection whose check has failed: the task "restores" repeats it and reports the error.
+// check runs restore detection on a new connection. It rejects a server that is still in recovery, because the
+// connection would survive promotion without being checked again. If the detection itself fails, it accepts the
+// connection, and the background task "restores" retries and reports the error.
 func (g *restoreGate) check(ctx context.Context, conn *pgx.Conn) error {
 	store := g.store.Load()
 	if store == nil {

@@ -39,7 +39,7 @@ const ballast = 32 << 20
 
 // Run runs a broker until ctx ends. Then it stops the parts in an order in which no message is lost.
 func Run(ctx context.Context, config Config) error {
-	if debug.SetMemoryLimit(-1) == math.MaxInt64 { // GOMEMLIMIT would count the ballast
+	if debug.SetMemoryLimit(-1) == math.MaxInt64 { // no ballast if GOMEMLIMIT is set, since it would count towards that limit
 		defer runtime.KeepAlive(make([]byte, ballast))
 		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
 	}
@@ -180,8 +180,8 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 	return errors.Join(err, group.Wait())
 }
 
-// runWithin runs the broker with the database of the URL. If the stop takes too long, runWithin returns
-// while parts of the broker still work. private is nil for a server that the broker has not started.
+// runWithin runs the broker on config's database until ctx ends. If shutdown times out, it returns while parts of the
+// broker are still running. The private argument is the PostgreSQL server that the broker started itself, or nil.
 func runWithin(ctx context.Context, config Config, private *pgserver.Server) error {
 	ended := make(chan error, 1)
 	go func() { ended <- runOn(ctx, config, private) }()

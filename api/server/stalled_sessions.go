@@ -24,7 +24,8 @@ type stalledStatement struct {
 	Start time.Time
 }
 
-// Only sessions with this broker's role and application name count, and only if they write to Leat's tables.
+// stalledSQL finds sessions that are waiting for their client in the middle of a statement. It considers only those
+// with this broker's role and application name that hold write locks on Leat's tables.
 const stalledSQL = `-- server.stalled
 select a.pid, a.query_start
 from leat_core.activity() a

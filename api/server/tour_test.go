@@ -34,7 +34,8 @@ import (
 	"leat/projections/async"
 )
 
-// tour uses every feature of a broker, as testdata/tour.txt says. It can be taken again after the database has grown.
+// tour runs the workload in testdata/tour.txt, which exercises every feature of a broker. It can be rerun after the
+// database has grown, to compare the costs.
 type tour struct {
 	*testing.T
 	allowed map[string][]string // per exempt operation, the kinds of data with which its cost may grow
@@ -69,8 +70,8 @@ create or replace function pg_catalog.clock_timestamp() returns timestamptz lang
 // test they are nearly empty.
 const tourPartitionsSQL = `create or replace function leat_core.partition_size() returns bigint language sql as 'select 8388608::bigint'`
 
-// startTour starts a broker with every option that has a task. Its server runs no autovacuum, which would change plans
-// at random moments.
+// startTour starts a broker with all its optional background tasks enabled. Autovacuum is off, because it would change
+// query plans at random moments.
 func startTour(t *testing.T, allowed map[string][]string) *tour {
 	t.Helper()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "full_page_writes": "off", "autovacuum": "off"})
@@ -231,8 +232,8 @@ func (t *tour) project() {
 
 func (t *tour) idle() bool { return t.broker.pool.Stat().AcquiredConns() == 0 }
 
-// orderSessions makes the pool hand out its oldest session first. Which plans a step finds then does not depend on the
-// order in which the concurrent statements of an earlier step have ended.
+// orderSessions makes the pool hand out its oldest connection first. Each connection caches its own query plans, so a
+// step's cost would otherwise depend on the order in which earlier concurrent statements finished.
 func (t *tour) orderSessions() {
 	conns := t.broker.pool.AcquireAllIdle(t.Context())
 	slices.SortFunc(conns, func(a, b *pgxpool.Conn) int { return cmp.Compare(b.Conn().PgConn().PID(), a.Conn().PgConn().PID()) })

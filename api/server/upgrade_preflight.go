@@ -15,8 +15,8 @@ import (
 )
 
 // rehearseStart does a trial run of the startup steps that depend on the new schema, inside the upgrade's transaction.
-// If one fails, the upgrade rolls back, and the running brokers can keep using the database. mismatch is the result of
-// compareURLs.
+// If one fails, the upgrade rolls back, and the running brokers can keep using the database. mismatch is the error, if
+// any, from checking that --database-url and --direct-url reach the same database.
 func rehearseStart(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx, mismatch error) error {
 	err := cmp.Or(mismatch, rehearseFirstAdmin(ctx, config, tx))
 	if err == nil {

@@ -12,14 +12,14 @@ import (
 // coalesced, since the last one covers the others.
 type committer struct {
 	mu      sync.Mutex
-	waiting map[eventstore.Lease][]eventstore.StreamPosition // waiting commits by lease; a lease exists while its goroutine is running
+	waiting map[eventstore.Lease][]eventstore.StreamPosition // queued commits by lease; an entry exists while its commit goroutine runs
 }
 
 // maxWaiting limits the queued offset commits per lease. Beyond the limit, a new commit replaces the last queued one if
 // it makes that one redundant.
 const maxWaiting = 1000
 
-// add never blocks, because the goroutine that reads frames must also read pongs.
+// add queues an offset commit. It never blocks, because the goroutine that reads frames must also read pongs.
 func (c *committer) add(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, p eventstore.StreamPosition) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,8 +78,8 @@ func (c *committer) take(by eventstore.Lease) []eventstore.StreamPosition {
 	return waiting[:n:n]
 }
 
-// commitRun commits the last position, which includes the others. If the point refuses it,
-// commitRun tries each position, so that the valid ones are committed.
+// commitRun coalesces a series of offset commits by committing only the last, which covers the others. If that is
+// rejected, it tries the others one by one, so that the valid ones still take effect.
 func commitRun(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, run []eventstore.StreamPosition) error {
 	last := run[len(run)-1]
 	err := to.Commit(ctx, by, last)

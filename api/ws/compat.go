@@ -24,12 +24,13 @@ type Origins = origin.Origins
 // Deprecated: Use httpapi.ParseOrigins.
 func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patterns) }
 
-// maxSent bounds the uncommitted deliveries that a leaseless subscription remembers.
+// maxSent limits the uncommitted deliveries that are tracked for a group member that acks and commits without naming a
+// lease.
 const maxSent = 1 << 17
 
-// leaseless lets a group member ack and commit without a lease. The offset then stands for its message
-// and for everything sent before it on this connection. That is not every lower offset, because a
-// member that takes over a partition goes back in the stream.
+// leaseless lets a consumer group member ack and commit by offset alone, without naming a partition lease. The offset
+// covers its message and everything sent before it on this connection. That may exclude some lower offsets, because a
+// member receives older messages when it takes over a partition.
 type leaseless struct {
 	api.Subscription
 
@@ -45,10 +46,11 @@ type leaseless struct {
 type sent struct {
 	lease  eventstore.Lease
 	offset eventstore.Offset
-	end    eventstore.Offset // alias of offset in acks; for a batch's last message, the batch's next offset - 1
+	end    eventstore.Offset // also acks this message; for the last in a batch, the batch's next offset - 1
 }
 
-// withOptionalLeases wraps the subscription of a group member.
+// withOptionalLeases wraps a consumer group subscription so that acks and commits may omit the partition lease. It
+// returns other subscriptions unchanged.
 func withOptionalLeases(s api.Subscription) api.Subscription {
 	if s.Subscribed().Leases == nil {
 		return s
@@ -79,7 +81,7 @@ func (l *leaseless) Next(ctx context.Context, idle time.Duration) (eventstore.St
 	return batch, nil
 }
 
-// compact reduces the oldest n entries to the last one of each lease.
+// compact bounds the list of uncommitted deliveries: of the oldest n, it keeps only the last one for each lease.
 func (l *leaseless) compact(n int) {
 	last := lastOffsets(l.sent[:n])
 	before := len(l.sent)
@@ -110,8 +112,8 @@ func (l *leaseless) Ack(by eventstore.Lease, offset eventstore.Offset) error {
 	return nil
 }
 
-// Commit moves every partition that the offset covers. If another member has one of them now, it
-// returns point_taken once, and the other partitions still move.
+// Commit lets a group member commit without naming a lease: it advances every partition whose deliveries the offset
+// covers. If another member has taken over one of them, it returns point_taken once, and still commits the others.
 func (l *leaseless) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
 	if l.names(by) {
 		return l.Subscription.Commit(ctx, by, last)
@@ -145,7 +147,8 @@ func (l *leaseless) Commit(ctx context.Context, by eventstore.Lease, last events
 	return <-taken
 }
 
-// names reports whether the client has ever named a lease.
+// names reports whether this or any earlier ack or commit has specified a lease. Once one has, deliveries are no longer
+// tracked.
 func (l *leaseless) names(by eventstore.Lease) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,8 +158,9 @@ func (l *leaseless) names(by eventstore.Lease) bool {
 	return l.named
 }
 
-// cover returns, per lease, the last offset that an ack or commit of offset includes. It scans the recorded deliveries
-// from index from through the first one that matches offset. A repeated offset includes nothing. The caller holds mu.
+// cover returns, per lease, the last offset that a cumulative ack or commit of the given offset includes. It scans the
+// recorded deliveries, starting at the given index and stopping after the first match. An offset that was already acked
+// or committed includes nothing. The caller holds mu.
 func (l *leaseless) cover(from int, offset eventstore.Offset) (last map[eventstore.Lease]eventstore.Offset, through int, known bool) {
 	identifies := func(s sent) bool { return s.offset == offset || s.end == offset }
 	skip := min(max(from-l.dropped, 0), len(l.sent))

@@ -18,9 +18,9 @@ type Queues interface {
 	Consume(ctx context.Context, request commands.ConsumeRequest) (*commands.Consumer, error)
 }
 
-// Consume starts a push consumer on a WebSocket. The connection continues after Consume has
-// returned, and done is called at its end. If Consume returns an error, the caller has to
-// send it to the client, and done is not called. life has the same meaning as in Subscribe.
+// Consume starts a push consumer on a WebSocket. The connection outlives the call, and done is called when it closes.
+// If Consume returns an error, the caller must send it to the client, and done is not called. Cancelling the life
+// context closes the connection, with the cancellation cause as the reason.
 func (s *Server) Consume(
 	life context.Context, w http.ResponseWriter, r *http.Request, request commands.ConsumeRequest, done func(Summary),
 ) error {
@@ -52,8 +52,8 @@ func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
 	return &consumer{Consumer: opened, acks: line(64), nacks: line(1), extends: line(1), releases: line(1), cut: cut}
 }
 
-// close waits up to settleWithin for running settlements. It then passes the messages in handlers to abandon, and
-// releases the others.
+// close waits up to settleWithin for running settlements. Messages that the client was processing are then nacked if it
+// is gone, or stay leased if the broker ended the connection. All others are released.
 func (c *consumer) close(s *session, cause error) {
 	timeout := time.AfterFunc(settleWithin, c.cut)
 	for _, line := range []*settler{c.acks, c.nacks, c.extends, c.releases} {

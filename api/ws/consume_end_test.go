@@ -58,7 +58,7 @@ func TestFS3DisconnectReleases(t *testing.T) {
 // consumerEnv contains a URL. With it, the test binary is a consumer of this URL.
 const consumerEnv = "LEAT_TEST_CONSUME"
 
-// consumeForEver prints the number of its first messages, and then keeps them.
+// consumeForEver connects as a consumer, prints how many messages its first batch has, and never settles them.
 func consumeForEver(url string) {
 	conn, _, err := websocket.Dial(context.Background(), url, nil) //nolint:bodyclose // the library closes it
 	for i := 0; err == nil && i < 2; i++ {
@@ -136,8 +136,8 @@ func TestConsumersOfTwoBrokers(t *testing.T) {
 	}
 }
 
-// While the queue tables are lost, the consumer stays connected and gets a message about
-// it. Then it continues.
+// While the queue read models await a rebuild, the consumer gets an error frame but stays connected. Deliveries resume
+// afterwards.
 func TestConsumerOutlastsLostViews(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{})
@@ -241,8 +241,8 @@ func TestConsumersComeAndGo(t *testing.T) {
 	require.Zero(t, differences)
 }
 
-// comeAndGo takes and acks messages until none has come for a second. With early, it may
-// leave before, with some messages unsettled.
+// comeAndGo connects a consumer that acks messages until none has arrived for a second. If early is true, it may
+// disconnect sooner and leave some messages unsettled.
 func comeAndGo(t *testing.T, url string, early bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)

@@ -20,7 +20,7 @@ func TestSilentConsumer(t *testing.T) {
 	f.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(2), Retry: commands.RetryPatch{BaseDelay: new(time.Millisecond)}})
 	p := f.consume("/q?lease=100ms")
 	f.publish("q", "x")
-	p.take(1) // p responds to pings only while it reads
+	p.take(1) // the consumer goes silent after this: it responds to pings only while reading
 	f.waitStates("ready:1")
 	require.Never(t, func() bool { return f.states() == "dead:1" }, time.Second, 50*time.Millisecond)
 	require.Equal(t, 2, p.take(1)[0].Attempt)

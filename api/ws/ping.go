@@ -37,7 +37,7 @@ func (p *pinger) start(s *session) {
 	})
 }
 
-// stop must be called before s.parts.Wait.
+// stop cancels the next ping. Call it before waiting on the session's WaitGroup, which counts the scheduled ping.
 func (p *pinger) stop(s *session) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -22,7 +22,7 @@ const (
 // learn the same.
 type suspects struct {
 	mu       sync.RWMutex
-	now, old map[eventstore.MessageID]bool // the value is true if the message was in a handler
+	now, old map[eventstore.MessageID]bool // the value is true if the lost consumer was processing the message
 }
 
 func (s *suspects) add(receipts []eventstore.Receipt, handled bool) {

@@ -119,7 +119,8 @@ func (s *Server) remove(session *session) {
 }
 
 // Refuse accepts a connection only to send an error, because browsers cannot read the response to a rejected handshake.
-// The returned error and done have the same meaning as in Subscribe.
+// It calls done when the connection closes. If it returns an error instead, the caller must send that to the client,
+// and done is not called.
 func (s *Server) Refuse(life context.Context, w http.ResponseWriter, r *http.Request, refusal error, done func(Summary)) error {
 	return s.serve(life, w, r, refused{refusal}, done)
 }

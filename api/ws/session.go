@@ -54,7 +54,7 @@ type session struct {
 	ending  sync.Once
 	parts   sync.WaitGroup
 	writing chan struct{} // write lock: a semaphore of size one
-	stuck   *time.Timer   // time limit of the current frame; protected by writing
+	stuck   *time.Timer   // write timeout of the current frame; guarded by the write lock
 	pings   pinger
 	account budget.Account // memory reserved for the frame being read
 
@@ -191,7 +191,8 @@ func (s *session) send(ctx context.Context, frame any) error {
 	return s.write(ctx, data)
 }
 
-// sendMessages writes a frame with n messages. The client may need time to process them before it responds to a ping.
+// sendMessages writes a frame with n messages. It marks the client as busy, so that a pong delayed by processing them
+// is tolerated.
 func (s *session) sendMessages(ctx context.Context, frame []byte, n int) error {
 	if err := s.write(ctx, frame); err != nil {
 		return err

@@ -202,7 +202,8 @@ func TestPings(t *testing.T) {
 	require.Contains(t, string(alive.until(opText)), "messages")
 }
 
-// Any frame from a client shows that it is alive. A client whose pong is late may still have data to read.
+// Any frame from a client counts as a sign of life, even without a pong, because the client may still be reading data
+// that was sent before the ping.
 func TestPingsHeard(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Ping: 20 * time.Millisecond, Pong: 2 * time.Second, Heartbeat: time.Hour})
@@ -283,8 +284,8 @@ func TestF35ReadsSlowly(t *testing.T) {
 	for range 60 {
 		s.stream.Publish(large)
 	}
-	// This takes longer than the time limit for a ping, because the ping arrives after the
-	// messages.
+	// Read so slowly that the ping, which is queued behind the messages, is not reached within the pong timeout. The
+	// connection must stay open anyway.
 	for n := 0; n < 60; {
 		<-time.After(400 * time.Millisecond)
 		for _, m := range slow.expect(api.FrameMessages).Messages {

@@ -32,7 +32,7 @@ type settler struct {
 // maxReceipts limits the total number of receipts in queued settlements.
 const maxReceipts = 20_000
 
-// add never blocks, because the goroutine that reads frames must also read pongs.
+// add queues a settlement. It never blocks, because the goroutine that reads frames must also read pongs.
 func (q *settler) add(ctx context.Context, s *session, one settling) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -95,7 +95,7 @@ func (q *settler) work(ctx context.Context, s *session) {
 		all.Wait()
 		for i := range batch {
 			if err := respond(ctx, s, batch[i].id, &outcomes[i]); err != nil {
-				s.end(err) // the remaining settlements continue
+				s.end(err) // end the session, but still execute the queued settlements
 			}
 		}
 	}

@@ -11,10 +11,9 @@ import (
 	"leat/eventstore"
 )
 
-// Subscribe starts a subscription on a WebSocket. The connection continues after Subscribe
-// has returned, and done is called at its end. If Subscribe returns an error, the caller
-// has to send it to the client, and done is not called. When life ends, the connection is closed
-// with the cause of life.
+// Subscribe starts a subscription on a WebSocket. The connection outlives the call, and done is called when it closes.
+// If Subscribe returns an error, the caller must send it to the client, and done is not called. Cancelling the life
+// context closes the connection, with the cancellation cause as the reason.
 func (s *Server) Subscribe(
 	life context.Context, w http.ResponseWriter, r *http.Request, request eventstore.SubscribeRequest, done func(Summary),
 ) error {

@@ -28,7 +28,7 @@ const (
 // working has the messages that are in a consumer's handlers, as far as it has reported them.
 type working struct {
 	mu       sync.Mutex
-	receipts map[string]started // nil before the first report
+	receipts map[string]started // nil until the consumer first reports which messages it is processing
 }
 
 type started struct {
@@ -53,7 +53,7 @@ func (w *working) running() func(eventstore.Receipt) time.Duration {
 	}
 }
 
-// hear handles a WorkingFrame.
+// hear decodes a WorkingFrame, and records which messages the consumer has started and finished processing.
 func (w *working) hear(data []byte) error {
 	var f api.WorkingFrame
 	if err := decode(data, &f); err != nil {

@@ -14,7 +14,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// work reports messages in handlers, and waits until the broker has read that.
+// work tells the broker which messages the consumer has started and finished processing, and waits until the broker has
+// read that frame.
 func (p *puller) work(started, finished []api.Delivery) {
 	p.t.Helper()
 	p.send(fmt.Sprintf(`{"type":"working","started":%s,"finished":%s}`, receipts(started), receipts(finished)))

@@ -12,7 +12,7 @@ import (
 	"leat/commands/rabbitmq"
 )
 
-// The definitions have each feature that has an equivalent, and many that have none.
+// The test's RabbitMQ definitions file uses every feature that has an equivalent in Leat, and many that have none.
 func TestConvert(t *testing.T) {
 	t.Parallel()
 	read := func(name string) []byte {
@@ -36,7 +36,8 @@ func TestConvert(t *testing.T) {
 	}
 }
 
-// The export of one virtual host names it only at the top, or not at all. Its policies must not reach the queues of / unnoticed.
+// A RabbitMQ export of a single virtual host names that host only in a top-level field, or not at all. Importing it
+// must not silently apply its policies to the queues of the default virtual host "/".
 func TestImportOfOneVHost(t *testing.T) {
 	t.Parallel()
 	const objects = `"policies": [{"name": "bounded", "pattern": ".*", "definition": {"max-length": 1000}}], "queues": [{"name": "orders"}],

@@ -15,7 +15,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// file has the definitions, and the sections that an import only reports.
+// file is a parsed RabbitMQ definitions file, including the sections that are not imported and only produce warnings.
 type file struct {
 	Definitions
 	single
@@ -44,20 +44,21 @@ type converter struct {
 	notes   map[string][]string
 }
 
-// Convert returns a configuration, and notes on everything that it leaves out or changes.
+// Convert translates a RabbitMQ definitions file into a Leat configuration. It also returns warnings about everything
+// that it omits or changes.
 func Convert(data []byte) (spec.Configuration, []string, error) {
 	made, notes, err := Import(data, "", spec.Configuration{})
 	if made.Channels != nil && !slices.ContainsFunc(slices.Collect(maps.Values(made.VHosts)), func(v spec.VHostSpec) bool {
 		return v.DefaultQueueType != "" || len(v.Permissions)+len(v.Policies) > 0
 	}) {
-		made.VHosts = nil // the virtual hosts have no settings, and applying their section needs admin rights
+		made.VHosts = nil // omit the section, because it has no settings and applying it would need admin rights
 	}
 	return made, notes, err
 }
 
-// Import returns what definitions add to the current configuration. Existing channels keep their settings, and existing
-// users their roles. With a vhost, all goes into that virtual host, except users and permissions. Without one, the export of
-// a single virtual host goes into the one that it names.
+// Import converts a RabbitMQ definitions file into additions to the current configuration. Existing channels keep their
+// settings, and existing users keep their roles. If vhost is set, everything except users and permissions is imported
+// into that virtual host. Otherwise an export of a single virtual host is imported into the host that it names.
 func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, []string, error) {
 	c := converter{into: vhost, current: current, holders: Holders{}, links: map[string]bool{}, notes: map[string][]string{}}
 	if err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\uFEFF")), &c.file); err != nil {
@@ -99,7 +100,7 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 		c.note("has no equivalent", "global parameter "+p.Name)
 	}
 	if len(c.made.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
-		c.made.Channels = nil // applied with the prune option, an empty section would delete all existing channels
+		c.made.Channels = nil // omit the empty section, which would delete all channels if applied with the prune option
 	}
 	return c.made, c.told(), nil
 }
@@ -215,7 +216,8 @@ func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
 	c.made.Channels[name], c.holders[name] = made, Holder{at.VHost, at.Exchange, true}
 }
 
-// fallbacks names the dead-letter and alternate exchanges, once all channels have their names.
+// fallbacks resolves the dead-letter or alternate exchange of each imported channel to a Leat channel name. Call it
+// after all channels have been named.
 func (c *converter) fallbacks() {
 	for _, name := range slices.Sorted(maps.Keys(c.made.Channels)) {
 		made := c.made.Channels[name]
@@ -232,7 +234,8 @@ func (c *converter) fallbacks() {
 	}
 }
 
-// end returns the channel at one end of a binding. Exports do not list the built-in exchanges.
+// end returns the channel for a binding's source or destination. It adds a built-in exchange on first use, because
+// RabbitMQ's exports do not list those.
 func (c *converter) end(at Address) (string, bool) {
 	if _, exists := c.holders.Resolve(at); !exists && at.Exchange && BuiltIn(at.Name) != "" {
 		c.channel(at, Resource{Type: BuiltIn(at.Name)}, nil)
@@ -241,7 +244,7 @@ func (c *converter) end(at Address) (string, bool) {
 }
 
 func (c *converter) link(b Binding) {
-	if b.Source == "" { // each queue has such a binding to the default exchange
+	if b.Source == "" { // skip bindings from the default exchange, which every queue has implicitly
 		return
 	}
 	about := label("binding", b.Source+" -> "+b.Destination, b.VHost)
@@ -263,9 +266,10 @@ func (c *converter) link(b Binding) {
 	}
 }
 
-// Keyed adds the routing key of a fanout or headers binding to its match. An exchange without a virtual host may have
-// older bindings whose keys were never stored, so all its keys share one link. The same goes for headers exchanges from
-// release 1.1.0, which lack the attribute "keyed".
+// Keyed adds the routing key of a fanout or headers binding to its match, so that bindings with different keys become
+// separate links. It skips this if vhost is "", because such an exchange may have older bindings whose keys were never
+// stored, so all its keys share one link. Keys also share a link in headers exchanges from release 1.1.0, which lack
+// the attribute "keyed".
 func Keyed(m spec.Match, vhost, key string) spec.Match {
 	if m.Pattern == nil && vhost != "" && key != "" {
 		m.Pattern = &key

@@ -12,7 +12,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// vhost returns a virtual host of the result, which starts as a copy of the current one.
+// vhost returns the named virtual host in the configuration being built. On first use, it copies the host's current
+// settings.
 func (c *converter) vhost(name string) spec.VHostSpec {
 	if _, ok := c.made.VHosts[name]; !ok {
 		c.made.VHosts[name] = c.current.VHosts[name].Clone()
@@ -27,7 +28,8 @@ func (c *converter) vhosts() {
 	}
 }
 
-// singleVHost takes what the export of one virtual host says about it. One that is declared already keeps its default queue type.
+// singleVHost imports the virtual host's own settings from an export of a single virtual host. If that host already
+// exists, it keeps its default queue type.
 func (c *converter) singleVHost() {
 	name, kind := c.home(""), c.VHostMetadata.DefaultQueueType
 	if _, declared := c.current.VHosts[name]; !declared && (kind == quorum || kind == stream) {
@@ -88,7 +90,7 @@ func (c *converter) users() {
 		about := "user " + u.Name
 		users[u.Name], c.made.Users = spec.UserSettings{}, users
 		for tag := range strings.FieldsFuncSeq(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }) {
-			if tag == "administrator" { // in RabbitMQ too, administrators can grant themselves any permission
+			if tag == "administrator" { // map to Leat's admin role, since RabbitMQ administrators can grant themselves any right
 				users[u.Name] = spec.UserSettings{Role: catalog.RoleAdmin}
 				c.note("is an administrator, with all rights in all virtual hosts", about)
 			} else if u.Tags != nil && tag != "management" {
@@ -120,7 +122,8 @@ func (c *converter) permission(p PermissionDefinition) {
 	c.vhost(c.home(p.VHost)).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
 }
 
-// withoutTopics excludes the exchanges on which a topic permission restricts the user: ignoring it would widen the right.
+// withoutTopics narrows a permission pattern to exclude the exchanges on which a RabbitMQ topic permission restricts
+// the user. Leat has no topic permissions, and ignoring them would give the user more access than before.
 func (c *converter) withoutTopics(p PermissionDefinition, op Operation, pattern, about string) string {
 	var excluded []string
 	for _, t := range c.TopicPermissions {

@@ -54,7 +54,8 @@ func (a Address) plain() string {
 	return Prefix(a.VHost) + a.Name
 }
 
-// escaped marks the qualifier of a percent-encoded name. leat_core.hold_amqp_queue knows this form too.
+// escaped is added to the suffix of a qualified channel name to show that the name is percent-encoded.
+// leat_core.hold_amqp_queue relies on the same format.
 const escaped = "-escaped"
 
 func (a Address) qualifier(form string) string {
@@ -64,8 +65,8 @@ func (a Address) qualifier(form string) string {
 	return ".@" + a.noun() + form + ":" + url.QueryEscape(a.VHost)
 }
 
-// Qualified returns the channel name that no other address can have. It percent-encodes a name with characters that
-// channel names cannot have.
+// Qualified returns an unambiguous channel name for the address, with a suffix that identifies its kind and virtual
+// host. The name is percent-encoded if it has characters that are invalid in channel names.
 func (a Address) Qualified() string {
 	if name := Prefix(a.VHost) + a.Name + a.qualifier(""); eventstore.IsName(name) {
 		return name

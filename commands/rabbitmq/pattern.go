@@ -48,8 +48,8 @@ func Compile(text string) (Pattern, error) {
 	}, nil
 }
 
-// expandedSize estimates the instruction count of an expression with its repetitions expanded. The parser limits the
-// product of nested counts.
+// expandedSize estimates the instruction count of a regular expression with its counted repetitions expanded. The
+// result cannot overflow, because the parser limits the product of nested repeat counts.
 func expandedSize(tree *syntax.Regexp) int {
 	size := 0
 	if tree.Op == syntax.OpLiteral {

@@ -13,7 +13,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// policyKeys are the keys of a definition that have an effect.
+// policyKeys are the keys of a RabbitMQ policy definition that Leat implements.
 var policyKeys = strings.Fields(`alternate-exchange consumer-timeout dead-letter-exchange dead-letter-routing-key delivery-limit expires
 	max-age max-length max-length-bytes message-ttl overflow`)
 
@@ -106,8 +106,9 @@ func (v VHost) policyOf(at Address, kind string) policy {
 	return policy{}
 }
 
-// merge returns the arguments of a queue under the policy. The policy wins in streams, and for the overflow of quorum
-// queues. Elsewhere the lower of two numbers wins, and otherwise the argument.
+// merge combines a queue's declared arguments with the policy. Where both set a value, the policy wins for streams and
+// for the overflow setting of quorum queues. In other cases the lower value wins if both are numbers, and the declared
+// argument wins if not.
 func (p policy) merge(arguments map[string]any, kind string) map[string]any {
 	merged := map[string]any{}
 	maps.Copy(merged, arguments)
@@ -122,7 +123,8 @@ func (p policy) merge(arguments map[string]any, kind string) map[string]any {
 	return merged
 }
 
-// policyArguments returns the merged arguments that differ from the declared ones in a way that no setting expresses.
+// policyArguments returns, as JSON, the queue arguments that a policy changes to or from a value that Leat's channel
+// settings cannot express, such as a maximum length of 0.
 func policyArguments(declared, merged map[string]any) json.RawMessage {
 	special := map[string]any{
 		"x-max-length": int64(0), "x-max-length-bytes": int64(0), "x-overflow": "reject-publish-dlx", "x-dead-letter-routing-key": "",

@@ -49,7 +49,7 @@ var queueTypes = map[string]struct {
 	},
 }
 
-// QueueType returns the type that the arguments of a queue name.
+// QueueType returns the queue type given by the x-queue-type argument, or "classic" if there is none.
 func QueueType(arguments map[string]any) string {
 	kind, _ := arguments[queueTypeKey].(string)
 	return cmp.Or(kind, classic)
@@ -73,8 +73,8 @@ func Inequivalent(exchange bool, received, current map[string]any) string {
 	return ""
 }
 
-// temporaryFor is how long a temporary queue outlives its connection if the broker was killed. Connections renew their
-// use four times as often.
+// temporaryFor is the idle timeout of an exclusive or auto-delete queue, which deletes it if its broker was killed. A
+// live connection marks the queue as used four times per timeout.
 const temporaryFor = spec.Duration(40 * time.Second)
 
 // Declaration is what a client or a definitions file says about a queue or an exchange.
@@ -84,7 +84,7 @@ type Declaration struct {
 	AutoDelete, Exclusive bool
 }
 
-// Translation is the result of a Declaration.
+// Translation is the Leat channel configuration that corresponds to an AMQP queue or exchange declaration.
 type Translation struct {
 	Kind     string           // of the channel; "" is a queue
 	Settings spec.PolicyPatch // the channel's settings, except DeadLetterTo
@@ -124,7 +124,7 @@ func (v VHost) Translate(d Declaration) Translation {
 	} else if fallback != "" {
 		t.Fallback = Address{d.VHost, strings.TrimPrefix(fallback, Prefix(d.VHost)), false}
 	}
-	if (d.Exclusive || d.AutoDelete) && t.Settings.DeleteAfter == nil { // so that other brokers delete the queue if the owning broker dies
+	if (d.Exclusive || d.AutoDelete) && t.Settings.DeleteAfter == nil { // set an idle timeout, so that other brokers delete the queue if the owning broker dies
 		t.Settings.DeleteAfter = new(temporaryFor)
 	}
 	return t

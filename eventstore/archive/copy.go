@@ -107,7 +107,7 @@ func (r *copyRows) ids(present bool, ids []eventstore.MessageID) {
 }
 
 func (r *copyRows) ranges(ranges [][2]eventstore.MessageID) {
-	const size = 1 + 2*12 // flags and two bounds
+	const size = 1 + 2*12 // bytes per range: one flags byte, and two bounds of 12 bytes each
 	if r.field(len(ranges) > 0, 4+(4+size)*len(ranges)) {
 		r.words(len(ranges))
 		for _, ends := range ranges {

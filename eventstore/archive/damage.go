@@ -63,7 +63,8 @@ func (p part) inspect(ctx context.Context, dir storage.Store) (damage, err error
 	return asDamage(ctx, err)
 }
 
-// asDamage tells damage from an outage.
+// asDamage classifies a read failure. It returns it as damage if the file is missing or corrupt, and as err if the
+// storage is inaccessible or the context has ended.
 func asDamage(ctx context.Context, failure error) (damage, err error) {
 	errno, failed := errors.AsType[syscall.Errno](failure)
 	if ctx.Err() != nil || errors.Is(failure, ErrUnavailable) || failed && errno != syscall.ENOENT && errno != syscall.EIO {
@@ -93,7 +94,7 @@ func (m *Manifest) incomplete(sizes map[string]int64) (names []string) {
 	for i := range m.Files {
 		f := &m.Files[i]
 		_, tree := sizes[f.treeName()]
-		f.Tree = f.Tree || tree // older releases drop this field when they save the manifest
+		f.Tree = f.Tree || tree // restore the flag, which older releases drop when they save the manifest
 		if size, found := sizes[f.Name]; !found || size != f.Size || f.Tree && !tree {
 			names = append(names, f.Name)
 		}
@@ -138,7 +139,7 @@ func (m *Manifest) repair(ctx context.Context, from Source, dir storage.Store, s
 	return lost, nil
 }
 
-// repairParts checks the parts of the manifest with some names, and writes the damaged ones again.
+// repairParts checks the manifest's part files that are named in suspects, and rewrites the damaged ones.
 func (m *Manifest) repairParts(ctx context.Context, dir storage.Store, suspects []string) error {
 	for i, p := range m.parts {
 		if !slices.Contains(suspects, p.Name) {

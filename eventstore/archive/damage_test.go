@@ -21,7 +21,7 @@ type damaged struct {
 	t              *testing.T
 	dir            string
 	file, manifest string // paths of the event file and the manifest
-	data, text     []byte // their original contents
+	data, text     []byte // original contents of the event file and of the manifest
 	name           string
 	lines          log
 }

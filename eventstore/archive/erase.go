@@ -63,8 +63,8 @@ func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
 	}
 }
 
-// apply applies the erasures to an event, and reports whether it changed. limited means that an earlier release sealed
-// the event, which restricts what can be erased.
+// apply applies the erasures to an event, and reports whether it changed. If limited is true, only the payload and
+// headers are erased, because digests written by an earlier release depend on the other fields.
 func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) {
 	if event := x.messages[eventstore.MessageID(e.Position)]; event > 0 && e.Kind == string(eventstore.MessagePublished) && !isErased(e) {
 		e.Content, changed = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event)), true
@@ -120,7 +120,8 @@ func (x *erasures) positions() []eventstore.Position {
 	return slices.Compact(all)
 }
 
-// Leftovers lists the remaining work and data that an archive erasure found in events that the log has dropped.
+// Leftovers reports what remains after erasing events that exist only in the archive: fields that could not be erased,
+// and related data that is still in the database.
 type Leftovers struct {
 	Sealed []string               // fields that cannot be erased, because an earlier release's digests depend on them
 	Keys   []erasure.Key          // keys of versioned streams whose messages are all erased, but whose versions are still in the log

@@ -18,8 +18,8 @@ import (
 // ReceiptSource is a Source that can issue erasure receipts for a closed archive, which the log no longer appends to.
 type ReceiptSource interface {
 	Source
-	// Receipt is like Note, but also returns eventstore.Store.ErasureReceipt. It returns "" if the broker is too old
-	// for receipts.
+	// Receipt records a rewritten archive file in the log, and returns the broker's confirmation that an erasure wrote
+	// it (see eventstore.Store.ErasureReceipt). It returns "" if the broker is too old to issue one.
 	Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, error)
 }
 
@@ -44,7 +44,8 @@ func (m *Manifest) lastErasure() eventstore.Position {
 	return last
 }
 
-// CheckErasable is like Eraser.Check, but also fails if any file is damaged.
+// CheckErasable verifies that the archive is writable, belongs to this log and has no damaged files. It reports whether
+// the archive is closed, meaning that the log can no longer append to it.
 func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, err error) {
 	store, m, err := openNonEmpty(ctx, dir)
 	if err != nil {
@@ -132,7 +133,7 @@ func (w *session) eraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	x := newErasures()
 	m.Erasing = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Erasing, ids))))
 	for _, id := range m.Erasing { // m.Erasing is saved with each rewritten file, so an interrupted call can resume
-		x.messages[id] = cmp.Or(recorded.messages[id], last) // fall back to last if retention has dropped the message.erased event
+		x.messages[id] = cmp.Or(recorded.messages[id], last) // use the latest erasure's position if retention has dropped this message's erasure event
 	}
 	if left, err = w.planDropped(ctx, m.last(), x, m.Erasing, r.erasure()); err != nil {
 		return left, err

@@ -28,7 +28,7 @@ import (
 // who have about three each, and as many invoices for random earlier orders.
 type lateLog struct {
 	log
-	files, orders int // orders is per file
+	files, orders int // number of dropped files, and number of orders in each file
 	erasures      []wire.Event
 }
 
@@ -118,7 +118,8 @@ func (l *lateLog) Erase(ctx context.Context, _, _ string, ids []eventstore.Messa
 	return err
 }
 
-// lateArchive returns a log, its archive and the size of that.
+// lateArchive creates a lateLog and archives it. It returns the log, the archive's directory and the archive's size in
+// bytes.
 func lateArchive(t testing.TB, files, orders int) (l *lateLog, dir string, size int64) {
 	t.Helper()
 	l, dir = &lateLog{files: files, orders: orders}, t.TempDir()
@@ -139,7 +140,7 @@ func sizeOf(t testing.TB, dir, pattern string) (size int64) {
 	return size
 }
 
-// keyOf returns the selection of the key of an order, and all orders that have it.
+// keyOf returns a Selection for the routing key of the nth order in a file, and the IDs of all orders with that key.
 func (l *lateLog) keyOf(file, n int) (s archive.Selection, ids []eventstore.MessageID) {
 	s.RoutingKey = l.event(eventstore.Position(l.order(file, n))).RoutingKey
 	for p := eventstore.Position(4); p < l.dropped(); p += 3 {
@@ -166,7 +167,8 @@ func TestFiltersSpareFiles(t *testing.T) {
 		require.NoError(t, err)
 		return r
 	}
-	// erase requires that no file is downloaded twice, and returns how many were.
+	// erase runs the erasures, asserts that no event file is downloaded twice, and returns the number of files
+	// downloaded.
 	erase := func(want []eventstore.MessageID, selections ...archive.Selection) (files int) {
 		t.Helper()
 		read, before := archive.Downloads{}, len(l.erasures)
@@ -212,7 +214,7 @@ func TestFiltersSpareFiles(t *testing.T) {
 	require.NoError(t, err)
 	require.ElementsMatch(t, slices.Concat(ids, more, []eventstore.MessageID{header}), slices.Collect(maps.Keys(erased.Messages)))
 
-	// The indexes of release 1.3.0 rule out less, but give the same results.
+	// Indexes in the format of release 1.3.0 let lookups skip less data, but give the same results.
 	require.NoError(t, archive.RewriteIndexes(ctx, dir, false))
 	require.NoError(t, archive.VerifyIndexes(ctx, dir))
 	readFlow(t, newReader(), l)
@@ -248,8 +250,8 @@ func TestReaderReadsNoBlockTwice(t *testing.T) {
 	require.Equal(t, read[0], read[1])
 }
 
-// BenchmarkThousandFiles reports the shares of an archive that the erasure of a key and a flow of 20 messages download, in percent. A
-// broker has the manifest in memory, but a command has to read it too.
+// BenchmarkThousandFiles reports what percentage of an archive is downloaded to erase one routing key, and to trace a
+// chain of 20 messages. A CLI command also has to download the manifest, which a broker keeps in memory.
 func BenchmarkThousandFiles(b *testing.B) {
 	archive.UseRealSizes(b)
 	l, dir, size := lateArchive(b, 1000, 300)

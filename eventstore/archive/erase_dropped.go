@@ -29,8 +29,9 @@ func lastDropped(ctx context.Context, from Source) (eventstore.Position, error) 
 	return dropped.To, nil
 }
 
-// planDropped plans the edits for events up to the position dropped, which the log no longer has and so could not plan.
-// The edits cover data from some of x's messages, and other data that matches a selection.
+// planDropped adds to x the erasure edits for events that exist only in the archive (positions <= dropped), which an
+// erasure in the log cannot see. The edits remove data related to the messages in ids, and other data that matches the
+// selection.
 func (w *session) planDropped(
 	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection,
 ) (left Leftovers, err error) {
@@ -60,8 +61,9 @@ func (w *session) planDropped(
 	return left, nil
 }
 
-// study feeds the relevant blocks of an archive to an erasure.Subject, in log order. What the Subject finds can make
-// further blocks relevant, including earlier ones, so it repeats until there are no new blocks.
+// study searches an archive for data related to the messages being erased. It feeds the relevant blocks of events to an
+// erasure.Subject, in log order. A finding can make other blocks relevant, including earlier ones, so it repeats until
+// no blocks are added.
 type study struct {
 	recorded  *erasures
 	selection erasure.Selection
@@ -73,8 +75,8 @@ type study struct {
 	*erasure.Subject
 	requests map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
 	produced map[string]bool        // the streams that have producers
-	claims   []int64                // timestamps of deliveries whose key is erased; events leased together share one
-	batched  []eventstore.MessageID // the origins of copies that share their headers with one of the messages
+	claims   []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
+	batched  []eventstore.MessageID // origin IDs of copies that share their stored headers with a message being erased
 }
 
 func (s *study) run(archive *Snapshot) error {
@@ -137,7 +139,8 @@ func (s *study) wants() func(*keys) bool {
 	}
 }
 
-// pass feeds the blocks selected so far to a new Subject.
+// pass replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
+// to erase.
 func (s *study) pass(archive *Snapshot) error {
 	s.Subject, s.requests, s.produced, s.claims, s.batched = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
 	s.Add(s.ids...)

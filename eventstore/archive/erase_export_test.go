@@ -9,7 +9,7 @@ import (
 	"leat/eventstore/archive/internal/storage"
 )
 
-// Downloads has the bytes of each read of a file, by its name.
+// Downloads maps each file name to the sizes, in bytes, of the reads of that file.
 type Downloads map[string][]int64
 
 // meteredBucket is a directory that is treated as a bucket, and notes what is opened as a download.
@@ -35,8 +35,8 @@ func (b meteredBucket) ReadFile(name string) ([]byte, error) {
 	return data, err
 }
 
-// Follow is the part of a Follower's run that concerns the files, with a request for each selection. It returns the numbers of
-// the requests that are done, and what it has read besides the manifest.
+// Follow erases the selections from the archive files as a Follower would, using one erasure request per selection. It
+// returns the numbers of the completed requests, and records in d all reads except those of the manifest.
 func (d Downloads) Follow(ctx context.Context, from ErasingSource, location string, selections ...Selection) (done []int64, err error) {
 	local, err := storage.At(ctx, location)
 	if err != nil {
@@ -61,7 +61,8 @@ func (d Downloads) Follow(ctx context.Context, from ErasingSource, location stri
 	return done, err
 }
 
-// RewriteIndexes gives the files of an archive the indexes of release 1.3.0. With forge, it gives them empty filters instead.
+// RewriteIndexes converts an archive's indexes to the format of release 1.3.0. If forge is true, it instead tampers
+// with them by clearing their Bloom filters.
 func RewriteIndexes(ctx context.Context, location string, forge bool) error {
 	dir, err := storage.At(ctx, location)
 	if err != nil {
@@ -88,7 +89,8 @@ func RewriteIndexes(ctx context.Context, location string, forge bool) error {
 	return m.save(dir)
 }
 
-// VerifyIndexes is the part of Verify that needs no seals.
+// VerifyIndexes checks that the index of each archive file matches its events. Unlike Verify, it does not check the
+// log's hash chain.
 func VerifyIndexes(ctx context.Context, location string) error {
 	dir, m, err := openNonEmpty(ctx, location)
 	for i := 0; err == nil && i < len(m.Files); i++ {

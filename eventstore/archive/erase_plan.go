@@ -70,14 +70,15 @@ func (plan *ErasurePlan) erased() (ids []eventstore.MessageID) {
 	return ids
 }
 
-// reaches reports whether the plan leads to a message, which may be erased already.
+// reaches reports whether the plan covers a message, directly or through a related one, even if it is already erased.
 func (plan *ErasurePlan) reaches(id eventstore.MessageID) bool {
 	_, found := slices.BinarySearch(plan.reached, id)
 	return found
 }
 
-// extend continues the plan's search up to a position, and again adds relatives (corrections and partial copies in
-// forks) and effects (caused messages). It also adds the relatives, but not the effects, of the messages in others.
+// extend adds to the plan the matching messages between the end of its previous search and the position last. It then
+// collects again the selected messages' relatives (corrections, and partial copies in forked streams) and the messages
+// that they caused. For the IDs in the others parameter, it collects only relatives.
 func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
 	p := &planner{Snapshot: s, found: map[eventstore.MessageID]*PlannedMessage{}}
 	more, err := p.search(&plan.selection, plan.searched+1, last)
@@ -115,7 +116,7 @@ type planner struct {
 	effects int
 }
 
-// search returns the origins of the messages from low to high that a selection chooses.
+// search returns the origin IDs of the messages between positions low and high that match the selection r.
 func (p *planner) search(r *Selection, low, high eventstore.Position) (origins []eventstore.MessageID, err error) {
 	ids, headers := slices.Sorted(slices.Values(r.MessageIDs)), erasure.ParseHeaders(r.Headers)
 	q := search{low: low, high: high, may: mayArrive(r.erasure().Channels, r.RoutingKey)}
@@ -242,10 +243,11 @@ func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low ev
 	return parts, err
 }
 
-// addEffects adds the messages directly caused by p.causes, up to a position: all of them, or enough to exceed
+// addEffects extends the plan by one level of causation: it adds the messages, up to the position last, that were
+// directly caused by those queued in p.causes. Unless all is true, it fetches only enough to exceed the listing limit,
 // listedEffects.
 func (p *planner) addEffects(last eventstore.Position, all bool) error {
-	limit := listedEffects + 1 + len(p.found) // the search may also return messages that are already in p.found
+	limit := listedEffects + 1 + len(p.found) // leave room for results that the plan already contains
 	if all {
 		limit = int(p.Last)
 	}

@@ -56,7 +56,7 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 	if b.torn != nil { // a rewrite failed, and only the next run's cleanup can ensure that the old file is gone
 		return nil, b.torn
 	}
-	if len(failures) > 0 && len(done) > 0 { // a failure skips the usual archiving, but verification needs the finished erasures' events
+	if len(failures) > 0 && len(done) > 0 { // archive the completed erasures' events for verification, as a failed run would skip that
 		if err := b.catchUp(ctx); err != nil {
 			done, failures = nil, append(failures, err)
 		}
@@ -101,7 +101,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	var inLog []eventstore.MessageID // already erased, so not selectable, but related messages may exist only in the archive
+	var inLog []eventstore.MessageID // messages already erased in the log, whose related messages may exist only in the archive
 	recorded := map[eventstore.MessageID]bool{}
 	for i := range events {
 		for _, id := range events[i].Messages {
@@ -122,7 +122,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 		return err
 	}
 	var ids []eventstore.MessageID
-	for _, m := range r.plan.Messages { // skip messages that a running erasure in the log will reach, so that its count is right
+	for _, m := range r.plan.Messages { // skip messages that the erasure still running in the log will erase and count itself
 		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.dropped) {
 			ids = append(ids, m.MessageID)
 		}
@@ -149,7 +149,7 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 	if err != nil {
 		return err
 	}
-	if len(requests) == 0 { // use a placeholder request: the files may still reveal data to erase in the log
+	if len(requests) == 0 { // run with a placeholder request, as the archive search may find more to erase in the log
 		requests = []*request{{Actor: "leat"}}
 	}
 	for _, r := range requests {
@@ -194,7 +194,7 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 // second time.
 func (b *batch) applyAlone(ctx context.Context, r *request) bool {
 	key := orZero(r.Selection.RoutingKey)
-	if r.plan == nil || key == "" && r.Selection.MessageIDs == nil { // without a plan and a key or IDs, no index can tell which edits belong to this request
+	if r.plan == nil || key == "" && r.Selection.MessageIDs == nil { // finding this request's edits in the indexes needs a plan, plus a routing key or IDs
 		return false
 	}
 	if err := b.apply(ctx, []*request{r}, r); err != nil || key == "" {
@@ -241,7 +241,7 @@ func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Po
 		case e.Position <= after:
 		case only == nil, only.owns(e), e.Position > only.Last && !slices.ContainsFunc(b.requests, func(r *request) bool { return r.Due && r.owns(e) }):
 			ids, err = append(ids, e.Messages...), x.note(e)
-		default: // OpMembers edits address members by index, so they depend on earlier edits of that kind
+		default: // another request's erasure: keep its OpMembers edits, whose indexes later ones depend on
 			err = x.noteEdits(e, func(d erasure.Edit) bool { return d.Op == erasure.OpMembers })
 		}
 		if err != nil {

@@ -36,7 +36,7 @@ func (m *Manifest) session(from Source, dir storage.Store) *session {
 
 func (w *session) close() { w.dir.Close() }
 
-// read is like Reader.Read, but uses the session's own manifest.
+// read calls the use function with a snapshot of the archive, based on the session's in-memory manifest.
 func (w *session) read(ctx context.Context, use func(*Snapshot) error) error {
 	s := w.reader.view(ctx, w.m)
 	defer s.closeCursor()
@@ -167,9 +167,9 @@ func (w *session) verify(s *Snapshot, positions []eventstore.Position) error {
 	return nil
 }
 
-// rewriteAll rewrites each file that the erasures change. It changes nothing unless all are intact: once a message has
-// lost its routing key, the other occurrences of that key can no longer be found. For the same reason it works
-// backwards, in case it is interrupted. dropped is the position up to which the log has dropped events.
+// rewriteAll rewrites every file that the erasures affect. Once a message's routing key is erased, the key's other
+// occurrences can no longer be found. So it starts only if all affected files are intact, and goes from newest to
+// oldest in case it is interrupted. dropped is the position up to which the log has dropped events.
 func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, dropped eventstore.Position) error {
 	var changed []int
 	err := w.read(ctx, func(s *Snapshot) error {

@@ -51,8 +51,9 @@ func NewEraser(ctx context.Context, log ErasingLog, location string) (*Eraser, e
 // Close deletes the downloaded files.
 func (e *Eraser) Close() { e.session.close() }
 
-// Check changes nothing, and returns an error unless the archive is writable and of this log. It reports whether the archive is
-// closed: the log cannot continue it, because retention has overtaken it, or the log was restored to an earlier point.
+// Check verifies that the archive is writable and belongs to this log, without changing it. It reports whether the
+// archive is closed, meaning that the log can no longer append to it: retention has dropped events that were not yet
+// archived, or the log was restored to an earlier point.
 func (e *Eraser) Check(ctx context.Context) (closed bool, err error) {
 	e.closed, err = e.session.check(ctx)
 	return e.closed, err
@@ -113,7 +114,7 @@ func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Po
 		}
 		r := &request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
 		done, err := w.carryOut(ctx, e.log, []*request{r})
-		if left, others = r.left, err != nil; len(done) > 0 { // failures of earlier erasures are left for leat archive to report
+		if left, others = r.left, err != nil; len(done) > 0 { // this erasure is done; ignore failures of earlier ones, which "leat archive" reports
 			return nil
 		}
 		return err
@@ -155,7 +156,7 @@ func positionsOf(ids []eventstore.MessageID) []eventstore.Position {
 // logMatch tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
 // messages for new ones, which must not be erased.
 type logMatch struct {
-	dropped eventstore.Position      // before this, retention has dropped events, and no id is known to be reused
+	dropped eventstore.Position      // retention has dropped events before this position; missing IDs there count as unused
 	skipped [][2]eventstore.Position // position ranges that restores have skipped
 }
 

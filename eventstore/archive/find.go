@@ -30,7 +30,8 @@ func (r *Selection) check() error {
 	return nil
 }
 
-// erasure converts the selection for matching data other than messages.
+// erasure converts r to an erasure.Selection, which is used to find matching data outside messages, such as in
+// schedules.
 func (r *Selection) erasure() erasure.Selection {
 	selection := erasure.Selection{RoutingKey: r.RoutingKey, Headers: erasure.ParseHeaders(r.Headers)}
 	if r.Channel != "" {
@@ -77,7 +78,8 @@ func PublishedAt(dir string, ids []eventstore.MessageID) (map[eventstore.Message
 	return times, err
 }
 
-// originsOf returns the published messages that an event brings into its channel.
+// originsOf returns the origin IDs (IDs of the originally published messages) of the messages that an event publishes
+// or copies into its channel.
 func originsOf(e *wire.Event) []eventstore.MessageID {
 	if e.Kind == string(eventstore.MessagePublished) {
 		return e.Messages

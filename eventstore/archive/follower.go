@@ -122,8 +122,9 @@ from leat.archiver earlier
 where a.location = $1
 returning a.archived_to, a.erased_to, earlier.unfinished, a.damaged`
 
-// advanceSQL records progress, but stops before the first unapplied erasure, which comes after $4. Retention must keep
-// that event, because nothing else stops brokers from serving the erased content from the archive.
+// advanceSQL records how far the log is archived, but stops before the first message.erased event after position $4,
+// which has not been applied to the files yet. This makes retention keep that event, which is all that stops brokers
+// from serving the erased content from the archive.
 const advanceSQL = `-- archive.advance
 update leat.archiver
 set archived_to = greatest(archived_to, least($2, (select min(e.position) - 1 from leat_core.rare_log('{message.erased}', $4) e where e.position > $4))),
@@ -264,7 +265,7 @@ func (f *Follower) resume(ctx context.Context, dir storage.Store, before progres
 	if err := m.checkEnd(before.archivedTo); err != nil {
 		return found, err
 	}
-	if m.last() > before.archivedTo { // the archive is ahead of our recorded progress, so another database may have taken it over
+	if m.last() > before.archivedTo { // the archive is further along than recorded: check that no other database extended it
 		if _, err := verifyPage(ctx, f.source, m.end()); err != nil {
 			return found, err
 		}

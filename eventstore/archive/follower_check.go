@@ -48,8 +48,9 @@ type checks struct {
 	damaged          []string
 }
 
-// Check reads the files whose events retention is about to drop, and reports whether it may do so now. Otherwise, it reads
-// one of the other files now and then. The next Run repairs the damage that it finds. Check may be called during a Run.
+// Check verifies the archive files whose events retention is about to drop from the log, and reports whether retention
+// may now proceed. If retention is not waiting, it occasionally verifies one of the other files. Any damage found is
+// repaired by the next Run. Check may be called during a Run.
 func (f *Follower) Check(ctx context.Context) (released bool, err error) { return f.check(ctx, true) }
 
 func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err error) {

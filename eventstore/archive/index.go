@@ -39,7 +39,8 @@ type index struct {
 	Terms    filter      `json:"terms,omitempty"` // Bloom filter of the whole file, for its summary in the manifest
 }
 
-// detailed reports whether the blocks' search keys include the fields in details, which older indexes lack.
+// detailed reports whether the index has the optional lookup fields (see the details type), which indexes from older
+// releases lack.
 func (x *index) detailed() bool { return len(x.Blocks) == 0 || x.Blocks[0].detailed() }
 
 // fileChunk is a range of bytes that can be decoded alone: a zstd frame, or a row group.
@@ -248,12 +249,12 @@ func (f *File) damaged(dir storage.Store) error {
 	return fmt.Errorf("%s is not what was archived: leat verify --archive tells more", dir.Path(f.Name))
 }
 
-// AddIndexes indexes the files of an archive that lack a valid index, or have that of an earlier release. It returns the
-// manifest and their number, and needs no broker. It calls progress after each file.
+// AddIndexes builds an index for each archive file whose index is missing, invalid or from an earlier release. It
+// returns the manifest and the number of files indexed, and calls progress after each file. It needs no broker.
 func AddIndexes(ctx context.Context, location string, progress func(done, end eventstore.Position)) (all Manifest, added int, err error) {
 	dir, err := storage.At(ctx, location)
 	if err == nil {
-		err = checkFilled(dir) // otherwise edit would create a new archive
+		err = checkFilled(dir) // require an existing archive, because the edit call below would create one
 	}
 	if err != nil {
 		return all, 0, err

@@ -26,7 +26,8 @@ type keys struct {
 	details
 }
 
-// details is the part of keys that the indexes of release 1.3.0 lack, and which that release ignores. Read it through the methods of keys.
+// details holds the optional fields of an index summary, which release 1.3.0 neither writes nor reads. They may be
+// missing, so access them only through the methods of the keys type.
 type details struct {
 	Version  int    `json:"version,omitzero"`
 	Terms    filter `json:"terms,omitempty"`   // Bloom filter of routing keys and cause IDs
@@ -38,7 +39,8 @@ type details struct {
 	Blanks   bool   `json:"blanks,omitzero"`   // there is an erased message or schedule
 }
 
-// detailsVersion must be incremented whenever the computation of details changes, because verification recomputes them.
+// detailsVersion is the version of the optional index fields in the details struct. Increment it whenever their
+// computation changes, because verification recomputes and compares them.
 const detailsVersion = 1
 
 // detailed reports whether the optional index fields in details are of the current version, so that lookups can rely on
@@ -63,7 +65,8 @@ func (k *keys) mayFork(streams []int64) bool {
 
 func (k *keys) mayErase() bool { return k.Erasures || !k.detailed() }
 
-// mayTrace returns a filter for the files and blocks whose events may match the given erasure.Traces.
+// mayTrace returns an index filter for the files and blocks whose events may involve the routing keys, streams or event
+// categories in t, which an erasure has to examine.
 func mayTrace(t erasure.Traces) func(*keys) bool {
 	terms, streams := keyTerms(t.Keys...), channelKeys(t.Streams)
 	return func(k *keys) bool {
@@ -71,7 +74,8 @@ func mayTrace(t erasure.Traces) func(*keys) bool {
 	}
 }
 
-// The maximum number of ranges per set, and the gap below which ranges are always merged.
+// Index summaries store sets of IDs and hashes as ranges. These are the maximum ranges per set for a block and for a
+// file, and the gap below which neighbouring ranges are always merged.
 const (
 	blockSpans = 64
 	fileSpans  = 32
@@ -142,7 +146,7 @@ func (d *details) addDetails(e *wire.Event, terms map[term]bool) {
 	}
 }
 
-// correctedBy returns the origin of the dead letter that a published message corrects, or 0.
+// correctedBy returns the origin ID of a dead letter if the event publishes an edited version of it, and otherwise 0.
 func correctedBy(e *wire.Event) eventstore.MessageID {
 	var data struct {
 		Origin eventstore.MessageID `json:"correctedOrigin"`
@@ -176,7 +180,7 @@ func cutBy(e *wire.Event) *eventstore.Fork {
 	return data.Stream.Fork
 }
 
-// causesOf returns the causes of a published message.
+// causesOf returns the message IDs in the causedBy field of a message.published event, or nil for other events.
 func causesOf(e *wire.Event) []eventstore.MessageID {
 	var data struct {
 		Causes []eventstore.MessageID `json:"causedBy"`
@@ -203,7 +207,7 @@ func (k *keys) sets() []*spans {
 	return []*spans{&k.Named, &k.Causes, &k.Arrivals, &k.Settings, &k.Trims, &k.Origins, &k.Forks, &k.Streams}
 }
 
-// merge adds the keys of other, except for its Bloom filter.
+// merge adds another index summary to k, except for its Bloom filter.
 func (k *keys) merge(other *keys) {
 	k.Version, k.Topics, k.Erasures, k.Blanks = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures, k.Blanks || other.Blanks
 	k.addTimes(other.Earliest, other.Latest)

@@ -19,7 +19,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// scattered returns a log in which batches name messages from anywhere before them, and the positions that name each message.
+// scattered returns a log whose ack and purge events refer to random earlier messages, and a map from each message ID
+// to the positions of the events that refer to it.
 func scattered() (log, map[eventstore.MessageID][]eventstore.Position) {
 	random := rand.New(rand.NewPCG(1, 2))
 	events, naming := make([]wire.Event, 3000), map[eventstore.MessageID][]eventstore.Position{}

@@ -81,7 +81,8 @@ func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Positi
 	return effects, err
 }
 
-// mayArrive selects the files and blocks that may bring messages with a routing key to some channels. nil stands for any.
+// mayArrive returns an index filter for the files and blocks whose events may publish or copy messages with the given
+// routing key into the given channels. A nil argument matches anything.
 func mayArrive(channels []string, key *string) func(*keys) bool {
 	hashes, terms := channelKeys(channels), keyTerms(orZero(key))
 	return func(k *keys) bool {
@@ -94,8 +95,9 @@ func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, vi
 	return s.arrivals(channels, nil, low, high, visit)
 }
 
-// LastArrivals is like Arrivals, but reads only the last events of the range (see Window), and returns the position
-// where it started. Given a routing key, it skips most events without that key.
+// LastArrivals visits the most recent events between low and high that publish or copy messages to the given channels.
+// It reads roughly the given number of events (see Window), and returns the position where it started. Given a routing
+// key, it skips most events without that key.
 func (s *Snapshot) LastArrivals(
 	channels []string, key *string, low, high eventstore.Position, events int64, visit func(*wire.Event) (more bool, err error),
 ) (eventstore.Position, error) {
@@ -133,8 +135,9 @@ func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (even
 	return first, err
 }
 
-// Window returns the position at which Arrivals must start in order to read about the given number of events before
-// high. It rounds to whole chunks, which can only be read forwards.
+// Window returns the position from which a scan for the given channels' messages (see Arrivals) reads roughly the given
+// number of events before it reaches position high. It rounds to whole compressed chunks, which can only be read
+// forwards.
 func (s *Snapshot) Window(channels []string, low, high eventstore.Position, events int64) (eventstore.Position, error) {
 	return s.window(mayArrive(channels, nil), low, high, events)
 }

@@ -45,7 +45,8 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 	return c, err
 }
 
-// note adds an event, and reports whether the channel still exists.
+// note updates the channel from an event that declares, alters or deletes it, and reports whether the channel still
+// exists.
 func (c *Channel) note(e *wire.Event) bool {
 	var data struct {
 		Kind string `json:"kind"`
@@ -60,7 +61,8 @@ func (c *Channel) note(e *wire.Event) bool {
 	return c.Deleted == 0
 }
 
-// fromSnapshot completes a channel that was declared before the archive begins. Retention leaves a snapshot of the catalog.
+// fromSnapshot fills in the details of a channel that was declared before the archive begins. It reads them from the
+// catalog snapshot that retention writes to the log.
 func (s *Snapshot) fromSnapshot(c *Channel, at eventstore.Position) error {
 	var asOf eventstore.Position
 	return s.each(search{high: s.Last, may: func(k *keys) bool { return hasAny(k.Settings, channelKey("")) }}, func(e *wire.Event) (bool, error) {

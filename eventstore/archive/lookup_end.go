@@ -23,7 +23,8 @@ func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
 	if f.Seal == f.To+1 { // log.sealed directly follows the file, so no transaction continues past its end
 		return s.Last, at, nil
 	}
-	// The manifest omits transactions whose events share one timestamp. Those are short, so a small margin covers them.
+	// Step back one second to get before any transaction that the manifest does not list. It omits only those whose
+	// events share one timestamp, and those are short.
 	at = at.Add(-time.Second)
 	end, err := s.FirstSince(at, s.First, s.Last)
 	if err != nil || f.Transactions == "" {

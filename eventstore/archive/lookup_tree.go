@@ -22,7 +22,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 	if !found {
 		f := s.files[n].File
 		listed := f.Tree
-		f.Tree = true // older releases drop this field when they save the manifest
+		f.Tree = true // look for a .tree file anyway, because older releases drop this flag from the manifest
 		t, _, err := f.openTree(s.dir)
 		if !listed {
 			err = unlessMissing(err)

@@ -55,8 +55,8 @@ type File struct {
 	// The positions that lie in the middle of a transaction, as a PostgreSQL multirange. A restore never stops at one.
 	// Empty if the broker could not tell.
 	Transactions string `json:"transactions,omitempty"`
-	// End positions of the file's other seals whose log.sealed events come after the file. A restore recomputes these
-	// seals.
+	// End positions of the file's sealed ranges (links in the log's hash chain), other than the last, whose log.sealed
+	// events lie beyond the file. A restore recomputes their digests.
 	SealEnds []eventstore.Position `json:"sealEnds,omitempty"`
 	// Whether a .tree sidecar file holds the salts and hashes of the events.
 	Tree bool `json:"tree,omitempty"`
@@ -72,8 +72,9 @@ func (f *File) cursor() eventstore.ChainPoint {
 	return eventstore.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}
 }
 
-// kept reports whether the file holds compacted events, which retention had kept before the archive was started. The
-// hash chain does not advance over them, and Seal is the log.dropped event with their digests.
+// kept reports whether the file holds compacted events: those that retention preserved from a range that it dropped
+// before archiving began. Such a file does not advance the log's hash chain. Its Seal field is the position of the
+// log.dropped event that lists the digests of these events.
 func (f *File) kept() bool { return f.Digest == f.Previous }
 
 // completeFrom returns the position from which the archive has all events.
@@ -107,7 +108,7 @@ func open(dir storage.Store) (Manifest, error) {
 		if missing == nil {
 			break
 		}
-		before := m.digest() // a writer may have replaced a file meanwhile
+		before := m.digest() // reload the manifest and retry if it changed, as a writer may have replaced the file
 		if m, err = m.refresh(dir); err == nil && m.digest() == before {
 			return m, missing
 		}
@@ -120,7 +121,7 @@ func (m *Manifest) checkSizes(dir storage.Store, sizes map[string]int64) error {
 	for i := range m.Files {
 		f := &m.Files[i]
 		if _, found := sizes[f.treeName()]; found {
-			f.Tree = true // older releases drop this field when they save the manifest
+			f.Tree = true // restore the flag, which older releases drop when they save the manifest
 		}
 		size, found := sizes[f.Name]
 		if !found {

@@ -26,7 +26,8 @@ const (
 
 const partBytes = 256 << 10 // size of the entries in manifest.json at which they move to a part
 
-// storedManifest is the content of manifest.json. Its Files are those after the parts.
+// storedManifest is the content of manifest.json. Its Files field lists only the newest archive files. Older entries
+// are in the separate files named by Parts.
 type storedManifest struct {
 	Manifest
 	Parts  []part `json:"parts,omitempty"`
@@ -64,7 +65,7 @@ func (m *Manifest) refresh(dir storage.Store) (Manifest, error) {
 		if next.version = version; !errors.Is(err, fs.ErrNotExist) || bytes.Equal(text, before) {
 			return next, err
 		}
-		before = text // a writer may have replaced a part meanwhile
+		before = text // a part file is missing: retry, because a writer may just have replaced it
 	}
 }
 
@@ -145,7 +146,7 @@ func (m *Manifest) save(dir storage.Store) error {
 	return err
 }
 
-// saveEnd is save for a manifest whose earlier entries have not changed.
+// saveEnd saves the manifest without rewriting its existing part files, so the entries in those must be unchanged.
 func (m *Manifest) saveEnd(dir storage.Store) error {
 	stored := storedManifest{Manifest: *m, Writer: m.writer}
 	for _, p := range m.parts {

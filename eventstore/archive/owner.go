@@ -34,7 +34,7 @@ where location = $1 and owned_since < $3`
 type owner struct {
 	location         string
 	archivedTo       eventstore.Position
-	doubtful         bool // the database is a copy, and the archive is not known to have the event that says so
+	doubtful         bool // the database is a copy, and the event that records the copying may not be archived
 	copied, restored eventstore.Position
 }
 
@@ -63,7 +63,7 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 		}
 	case !moving && o.archivedTo > 0:
 		return m.checkEnd(o.archivedTo)
-	case moving && o.restored <= o.archivedTo: // refuse a new, empty location, unless a restore explains the need for a new archive
+	case moving && o.restored <= o.archivedTo: // refuse an empty new location, unless the log was restored since it was last archived
 		return fmt.Errorf("there is no archive here, and the log already has one in %s: correct --archive, copy the archive here, "+
 			"or start a broker once with --archive off to give up the former one", f.former)
 	}

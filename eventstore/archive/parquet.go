@@ -11,9 +11,9 @@ import (
 	"leat/eventstore/wire"
 )
 
-// columns describes the table of a Parquet file: a column for each member of an event, with its name
-// in the API. A missing member is null. All common readers know these types. rowOf makes the rows
-// itself, because the library would store pointers and JSON differently.
+// columns defines the schema of a Parquet file: one column per event field, named as in the API, and null if the field
+// is absent. It uses only types that all common readers support. The struct is not used for encoding: rowOf builds the
+// rows directly, because the library would store pointers and JSON differently.
 type columns struct {
 	Position    int64       `parquet:"position,delta"`
 	At          int64       `parquet:"at,timestamp(microsecond),delta"`

@@ -92,7 +92,7 @@ func (w *parquetWriter) lineOf(e *wire.Event) []byte {
 	return w.line
 }
 
-// pass gives the rows to the library, and ends the row group if it is large enough.
+// pass flushes the buffered rows to the Parquet writer, and ends the row group if it is large enough.
 func (w *parquetWriter) pass() error {
 	return guarded(func() error {
 		if _, err := w.table.WriteRows(w.rows); err != nil {

@@ -86,7 +86,7 @@ func Reach(ctx context.Context, dir string) error {
 	return err
 }
 
-// openNonEmpty is Open for an archive that must have files.
+// openNonEmpty opens the archive at a location and reads its manifest. It fails if the manifest lists no files.
 func openNonEmpty(ctx context.Context, location string) (dir storage.Store, m Manifest, err error) {
 	if dir, err = storage.At(ctx, location); err == nil {
 		m, err = filled(dir)

@@ -27,8 +27,8 @@ var cachedBlocks int64 = 20_000
 // maxCachedBlocks limits the cached index entries during a lookup.
 const maxCachedBlocks = 50_000
 
-// Sizes of a Reader's caches of decoded events, compressed chunks and trees. A flow proof does one lookup per message,
-// and most of these need the same data.
+// Sizes of a Reader's caches of decoded events, compressed chunks and Merkle trees. They speed up proofs of a message
+// flow, which do one lookup per message and mostly read the same data.
 const (
 	keptEventBytes = 32 << 20
 	keptChunkBytes = 32 << 20
@@ -42,7 +42,7 @@ type Reader struct {
 	slots   chan struct{}
 	bytes   atomic.Int64 // bytes read so far, for tests and benchmarks
 	indexed atomic.Int64 // number of blocks in the cached indexes
-	erasing bool         // used by an erasure, which searches repeatedly, so it also upgrades the indexes of older releases
+	erasing bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
 
 	blocks recent[[]*wire.Event]
 	chunks recent[pieces]
@@ -72,8 +72,8 @@ func (r *Reader) Check(ctx context.Context) error {
 	return checkFilled(r.dir.With(ctx))
 }
 
-// Pin is Check, and makes all later lookups use the present manifest, unless an erasure replaces one of its files. That
-// suits a command with many lookups, but not a broker.
+// Pin loads the manifest and makes all later lookups reuse it, unless an erasure replaces one of its files. It returns
+// an error if the archive has no events. Pinning suits a short-lived command with many lookups, but not a broker.
 func (r *Reader) Pin(ctx context.Context) error {
 	s, err := r.snapshot(ctx, true)
 	if err == nil && len(s.files) == 0 {
@@ -122,7 +122,8 @@ func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
 	}
 }
 
-// ReadSealed is Read for eventstore.Store.Archive.
+// ReadSealed calls the use function with a snapshot of the archive, wrapped as the eventstore.ArchivedLog that
+// eventstore.Store.Archive requires. Like Read, it calls it again if an erasure replaces a file meanwhile.
 func (r *Reader) ReadSealed(ctx context.Context, use func(eventstore.ArchivedLog) error) error {
 	return r.Read(ctx, func(s *Snapshot) error { return use(sealed{s}) })
 }

@@ -14,10 +14,10 @@ import (
 	"leat/eventstore/wire"
 )
 
-// redact rewrites a file with the changes that edit makes, and destroys the salts of the old values. An event is
-// limited if an earlier release sealed it; edit may then erase only its payload and headers. The old file stays until
-// the manifest lists the new one. The log records the new file's digest, and the proofs of erasure for messages up to
-// the position dropped.
+// redact rewrites file i by calling edit on its events, and destroys the salts of the replaced values. edit gets
+// limited=true for an event sealed by an earlier release, and may then erase only its payload and headers. The old file
+// is kept until the manifest lists the new one. The log records the new file's digest, and the proofs of erasure for
+// the messages that it no longer has (positions <= dropped).
 func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i int, last, dropped eventstore.Position,
 	edit func(e *wire.Event, limited bool) (changed bool),
 ) error {
@@ -63,7 +63,7 @@ func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i
 	if err := recordRewrites(ctx, from, unrecorded); err != nil {
 		return err
 	}
-	if closed, ok := from.(closedSource); ok { // so that the archive still verifies if the run stops after this file
+	if closed, ok := from.(closedSource); ok { // get the file's erasure receipt now, so that the archive verifies even if the run stops
 		if f.Receipt, err = closed.receipt(ctx, &f); err != nil {
 			return err
 		}
@@ -97,8 +97,8 @@ func redactEvent(open tree.Segments, e *wire.Event, edit func(*wire.Event, bool)
 }
 
 // recordRewrites records in the broker's log which fields an erasure rewrote in events that exist only in the archive.
-// Without that record, a proof has to withhold the rest of those fields, such as causes that were sealed together with
-// a dedup ID.
+// Without that record, a Merkle proof cannot disclose the parts of those fields that were not erased, such as a
+// message's cause IDs that were hashed together with an erased dedup ID.
 func recordRewrites(ctx context.Context, from Source, rewrites []tree.Rewrite) error {
 	log, ok := from.(interface {
 		NoteRewrites(ctx context.Context, rewrites json.RawMessage) error

@@ -14,10 +14,10 @@ import (
 const beforeTimeSQL = `-- archive.beforeTime
 select least(min(e.position) - 1, $2) from leat.events e where e.at > $1`
 
-// boundarySQL moves the position $1 back until it no longer splits a command. A span [a,b) means that events a and b
-// belong to one command. $2 holds the manifest's spans. If $3 is set, or for events before a restore, the manifest has
-// none, and the last three rules infer them from the events. These also replace a span from an edited event to its
-// erasure, which earlier releases mistook for one command.
+// boundarySQL moves the position $1 back until it no longer splits the events of one command. A span [a,b) means that
+// events a and b belong to the same command. $2 holds the spans recorded in the manifest. The last three UNION branches
+// infer spans from the events where none are recorded: if $3 is true, or for events before a restore. Inferred spans
+// also replace any recorded span from an edited event to its erasure, which earlier releases mistook for one command.
 const boundarySQL = `-- archive.boundary
 with recorded (span) as (
     select unnest(m::int8multirange) from unnest($2::text[]) m
@@ -72,8 +72,8 @@ where e.position > $1 and e.position <= $2
 const anyEventSQL = `-- archive.anyEvent
 select exists (select from leat.events e where e.position <= $1)`
 
-// cut ends the log at the last boundary between commands up to the wanted position or time. The
-// archive itself may end within a command.
+// cut truncates the restored log at the requested position or time, moving back if necessary so that no command's
+// events are split. This also applies at the end of the archive, which may fall in the middle of a command.
 func (r *Restore) cut(ctx context.Context, tx pgx.Tx) error {
 	end := r.manifest.last()
 	wanted := min(cmp.Or(r.config.Until, end), end)
@@ -123,8 +123,9 @@ func (r *Restore) cut(ctx context.Context, tx pgx.Tx) error {
 	return r.dropSegments(ctx, tx, last+1)
 }
 
-// If the archive was started after retention had dropped events, the restored log begins where the original began at
-// that time. This requires the files with the events that retention kept ($2).
+// anchorSQL records where the restored log begins if archiving started after retention had dropped events: at position
+// $1, where the original log began at that time. If retention preserved some older events, the archive must include
+// them; $2 says whether it does.
 const anchorSQL = `-- archive.anchor
 insert into leat.log_begin (first_position, event)
 select $1::bigint, e.position
@@ -135,8 +136,8 @@ order by e.position
 limit 1
 returning event`
 
-// Earlier releases dropped declarations without a snapshot. This writes one with the channels that
-// later events mention, and infers their kinds from these events.
+// inferCatalogSQL writes a catalog snapshot for a log in which an earlier release dropped channel declarations without
+// leaving one. It lists the channels that the remaining events mention, and infers their kinds from those events.
 const inferCatalogSQL = `-- archive.inferCatalog
 with named as (
     select u.name, case when u.id = 0 then (select e.channel_id from leat.events e where e.position = u.first) else u.id end as id

@@ -110,7 +110,7 @@ func (s *survey) note(e *wire.Event, begin eventstore.Position) error {
 		own.id, s.named(data.Target, e.Position, false).id = data.SourceID, data.TargetID
 	case kind == eventstore.RelayDeclared:
 		s.relays[data.Relay] = own
-	case subject == "relay": // a relay may refer to a deleted channel; in storage format 1 it was bound by name
+	case subject == "relay": // a relay stays bound to a deleted channel, except in storage format 1, which binds by name
 		if c := s.relays[data.Relay]; c != nil && c != own && s.format != 1 {
 			s.strays[e.Position] = c
 		}
@@ -123,7 +123,7 @@ func (s *survey) note(e *wire.Event, begin eventstore.Position) error {
 	return nil
 }
 
-// named returns the latest channel with a name, and adds one if it is new.
+// named returns the latest channel with the given name. It adds a new one if the name is unknown or declared is true.
 func (s *survey) named(name string, position eventstore.Position, declared bool) *channel {
 	lives := s.byName[name]
 	if !declared && len(lives) > 0 {

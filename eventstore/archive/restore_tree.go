@@ -46,7 +46,8 @@ func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// A Merkle segment is deleted with its seal. Segments of events that retention kept have no seal.
+// dropSegmentsSQL deletes the Merkle tree segments of the sealed ranges that end at or after $1. It spares those before
+// $2, which cover events preserved by retention and belong to no sealed range.
 const dropSegmentsSQL = `-- archive.dropSegments
 delete from leat.tree_segments s where s.last_position >= $1 and s.last_position >= $2`
 

@@ -95,8 +95,8 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 	return r.dropSegments(ctx, tx, faults[0].From)
 }
 
-// faults verifies the chain in the digest form of the release that began the archive. If no event
-// tells that release, it tries both forms.
+// faults verifies the restored log's hash chain, and returns the mismatches. It computes digests in the storage format
+// of the release that started the archive. If the events do not reveal that format, it tries both.
 func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFault, error) {
 	begin, end := r.result.From-1, r.manifest.end()
 	current := eventstore.ImportedLog{

@@ -58,7 +58,7 @@ func (l log) Copy(_ context.Context, w io.Writer, _, _ eventstore.Position, _ bo
 
 func (l log) Note(context.Context, eventstore.ArchivedRange) error { return nil }
 
-// logOf numbers events and makes their lines.
+// logOf builds a fake log from events, giving them consecutive positions and encoding each as an NDJSON line.
 func logOf(events ...wire.Event) (l log) {
 	for i, e := range events {
 		e.Position = eventstore.Position(i + 1)

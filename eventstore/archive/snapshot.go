@@ -44,14 +44,14 @@ type cursor struct {
 	passed int64
 }
 
-// search is a walk over the events from low to high.
+// search describes a scan of archived events: its range of positions, its direction, and a filter on index summaries.
 type search struct {
 	low, high eventstore.Position
 	backwards bool
 	may       func(*keys) bool // whether a file or a block may have a wanted event
 }
 
-// each visits the events of the blocks that may have wanted ones.
+// each visits the events in q's position range, skipping the files and blocks whose index summaries q.may rules out.
 func (s *Snapshot) each(q search, visit func(e *wire.Event) (more bool, err error)) error {
 	return s.eachBlock(q, func(f *indexedFile, x *index, n int) (bool, error) {
 		events, err := s.block(f, x, n)

@@ -47,7 +47,7 @@ func (m *Manifest) sweep(ctx context.Context, from Source, dir storage.Store) (f
 			return found, err
 		case redundant:
 			continue
-		case from == nil: // without the log, leave the decision to the archiver's next run
+		case from == nil: // no log to compare with: keep the unlisted file until the archiver's next run
 		case f.To > m.last():
 			return found, fmt.Errorf("%s does not list %s, whose events the log does not have: put back the newest %[1]s, or move that file away",
 				manifestName, dir.Path(name))
@@ -92,8 +92,8 @@ func (m *Manifest) redundant(ctx context.Context, from Source, dir storage.Store
 	if f.From > log.dropped || f.To > log.dropped {
 		return f.From > log.dropped, nil
 	}
-	// A new archive begins with the events that retention has kept. If their count is unchanged, they are all still in
-	// the log.
+	// The file lies in the dropped range, so it may hold the events that retention preserved, with which a new archive
+	// begins. It is redundant if the log still has the same number of events in that range.
 	kept := &counter{to: io.Discard}
 	if err := from.Copy(ctx, kept, f.From, f.To, true); err != nil {
 		return false, err
@@ -110,7 +110,7 @@ type extent struct {
 }
 
 func readExtent(ctx context.Context, from Source) (x extent, err error) {
-	begins := map[eventstore.ChainPoint]extent{{}: {}} // what the log lacks for each possible start of the hash chain (keys omit the digest)
+	begins := map[eventstore.ChainPoint]extent{{}: {}} // the dropped range for each possible start of the hash chain; map keys omit the digest
 	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogRestored} {
 		for e, err := range from.Events(ctx, kind, 0) {
 			var data struct {
@@ -121,7 +121,8 @@ func readExtent(ctx context.Context, from Source) (x extent, err error) {
 			if err != nil {
 				return x, fmt.Errorf("ask which events the log has: %w", err)
 			}
-			// The "to" of log.restored is an object. Unmarshal skips it, and a missing lastPosition errs on the safe side.
+			// Ignore the decoding error for log.restored: its "to" field is an object, which Unmarshal skips. If
+			// lastPosition is missing, all earlier events count as undone, which is the safe assumption.
 			if err := json.Unmarshal(e.Data, &data); kind == eventstore.LogRestored {
 				x.undone = append(x.undone, [2]eventstore.Position{data.LastPosition + 1, e.Position - 1})
 				continue
@@ -139,7 +140,8 @@ func readExtent(ctx context.Context, from Source) (x extent, err error) {
 	if x.dropped == 0 || len(x.undone) == 0 || x.undone[len(x.undone)-1][1] < x.droppedAt {
 		return x, nil
 	}
-	// A restore from an archive brings dropped events back, so the log may begin at an earlier log.dropped event, or before all of them.
+	// Ask the log where it really begins. A restore from an archive brings dropped events back, which can undo some or
+	// all of the log.dropped events.
 	page, err := from.Verify(ctx, eventstore.ChainPoint{})
 	if err != nil {
 		return x, fmt.Errorf("ask where the log begins: %w", err)

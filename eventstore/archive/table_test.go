@@ -88,7 +88,7 @@ func TestParquetTable(t *testing.T) {
 	}
 }
 
-// The library's own reader of Go types reads it too.
+// The Parquet library's standard reader can decode an archive file into Go structs.
 func TestParquetByColumns(t *testing.T) {
 	t.Parallel()
 	e := message([]byte(`{"order":4711}`), wire.ContentJSON, `{"a":1}`)

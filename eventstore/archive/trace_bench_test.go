@@ -42,7 +42,7 @@ func (shopLog) event(p eventstore.Position) *wire.Event {
 		e.Kind, e.Channel, e.Data = "channel.declared", "orders", []byte(`{"kind": "exchange"}`)
 	case p == 2:
 		e.Kind, e.Data = "channel.declared", []byte(`{"kind": "queue", "paused": ""}`)
-	case order == 0, step == 1, step > 3 && order <= lag: // positions without an event; that of step 1 is used up as the copy's message id
+	case order == 0, step == 1, step > 3 && order <= lag: // these positions have no event; step 1's position serves as the copy's message ID
 		return nil
 	case step == 0:
 		random := rand.NewPCG(uint64(p), 0)

@@ -18,7 +18,8 @@ import (
 
 // TreeSource is a Source whose log has a Merkle tree.
 type TreeSource interface {
-	// Segments is eventstore.Store.ExportSegments. A broker that is too old for it returns none.
+	// Segments returns the first page of Merkle tree segments for the positions in (after, to] (see
+	// eventstore.Store.ExportSegments). A broker that is too old to export them returns none.
 	Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error)
 }
 

@@ -28,7 +28,7 @@ type VerifyConfig struct {
 type Verified struct {
 	Files      int                  `json:"files"`
 	Events     int64                `json:"events"`
-	From       eventstore.Position  `json:"from"` // retention had dropped events before it
+	From       eventstore.Position  `json:"from"` // start of the complete history; retention had dropped earlier events
 	To         eventstore.Position  `json:"to"`
 	Erased     int                  `json:"erasedEvents"`         // number of events with fields that an erasure rewrote
 	Checkpoint *evidence.Checkpoint `json:"checkpoint,omitempty"` // the checkpoint at the end of the archive
@@ -57,7 +57,7 @@ type verifier struct {
 	met      bool                // the Merkle tree has reached the size of VerifyConfig.Checkpoint
 
 	unsalted map[int]bool         // files with events that the Merkle tree does not cover
-	claims   map[int][]tree.Claim // claimed erasure rewrites, by file index
+	claims   map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
 	records
 }
 
@@ -214,7 +214,7 @@ func (v *verifier) checkpoint(i int, s *tree.Segment) error {
 		c, err = v.Keys.Open(s.Checkpoint)
 	}
 	switch {
-	case errors.Is(err, evidence.ErrUnknownKey): // a later checkpoint may be signed with a trusted key
+	case errors.Is(err, evidence.ErrUnknownKey): // skip this checkpoint: a later one may be signed with a trusted key
 		return nil
 	case err != nil:
 		return v.changed(i, "%w", err)

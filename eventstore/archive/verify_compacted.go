@@ -24,8 +24,8 @@ func (v *verifier) checkBegin(context.Context) error {
 		"it was changed, or leat archive has to run again", v.result.From)
 }
 
-// checkKept compares the events that retention has kept with the block digests in their log.dropped event. The Merkle
-// tree alone cannot tell which events should have been kept.
+// checkKept verifies the events that retention preserved when it dropped the start of the log, against the digests that
+// the log.dropped event lists for them. The Merkle tree alone cannot tell which events should have been preserved.
 func (c *unsaltedCheck) checkKept(ctx context.Context) error {
 	if !c.manifest.Files[0].kept() {
 		return nil
@@ -41,7 +41,7 @@ func (c *unsaltedCheck) checkKept(ctx context.Context) error {
 
 type keptCheck struct {
 	*unsaltedCheck
-	blocks []eventstore.Block // blocks still to check
+	blocks []eventstore.Block // digests of ranges of retained events, from log.dropped, still to check
 	leaves map[eventstore.Position]eventstore.Digest
 }
 

@@ -82,15 +82,16 @@ func (v *verifier) checkReceipts(context.Context) error {
 	return nil
 }
 
-// mayLackErasure reports whether an intact archive may lack the erasure event for a rewritten field. A restore may have
-// undone that event, or retention may have dropped it before the archive began. Also, no erasure lists the edits of
-// dropped events, which have no marker.
+// mayLackErasure reports whether a rewritten field may legitimately have no matching erasure event in the archive. A
+// restore may have undone that event, or retention may have dropped it before archiving began. Also, edits to events
+// that the log had already dropped are listed in no erasure event, and carry no reference to one.
 func (v *verifier) mayLackErasure(c *tree.Claim) bool {
 	return c.Position <= v.restored || c.Position <= v.dropped && c.Marker < v.result.From
 }
 
-// checkClaims finds the erasure behind each rewritten field. If the erasure alone does not determine the new value, the
-// log must confirm either the value or the whole file, because an archive uses its own salts for rewrites.
+// checkClaims verifies that a recorded erasure justifies every rewritten field in the archive. If the new value cannot
+// be derived from the erasure alone, the log must also have recorded that value or the rewritten file's checksum,
+// because the archive hashes rewritten fields with its own salts.
 func (v *verifier) checkClaims(context.Context) error {
 	for i := range v.manifest.Files {
 		f, claims := &v.manifest.Files[i], v.claims[i]
@@ -103,7 +104,7 @@ func (v *verifier) checkClaims(context.Context) error {
 			switch {
 			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
 			case (accounted || c.Marker == 0) && f.kept() && f.Erased > 0 && !v.noted[f.To]:
-				v.unproven(f) // release 1.2.0 did not record rewritten files of compacted events in the log
+				v.unproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
 			case accounted:
 				v.doubt = c.Position
 				return fmt.Errorf("%s has a rewritten %s in event %d that the log does not confirm: it was changed, or leat archive has to run again",

@@ -9,8 +9,9 @@ import (
 	"leat/eventstore/wire"
 )
 
-// checkChain checks that the seals form a chain, and compares the events that earlier releases have
-// sealed, and those that retention has kept, with their digests.
+// checkChain checks that the archive's seals (digests of ranges of events) form an unbroken hash chain. It also
+// verifies two groups of events against their recorded digests: those sealed by earlier releases, and those that
+// retention preserved from dropped ranges.
 func (v *verifier) checkChain(ctx context.Context) error {
 	m := &v.manifest
 	seals, broken, err := v.chain.Link(eventstore.ChainPoint{To: v.result.From - 1, Digest: m.Files[0].Previous}, m.end())
@@ -44,8 +45,8 @@ func (v *verifier) checkChain(ctx context.Context) error {
 	return c.checkKept(ctx)
 }
 
-// unsaltedCheck verifies events sealed by earlier releases: it converts lines into rows, as a restore does, and checks
-// them seal by seal.
+// unsaltedCheck verifies events that earlier releases hashed without salts. It converts archive lines into database
+// rows, as a restore does, and compares each sealed range of rows with its recorded digest.
 type unsaltedCheck struct {
 	*verifier
 	survey  *survey
@@ -93,8 +94,8 @@ func (c *unsaltedCheck) addRow(i int, e *wire.Event) error {
 	return nil
 }
 
-// compare checks the seals that end at or before a position. Some erasures left no digests to check, in which case the
-// file checksum in the log has to suffice.
+// compare verifies the digests of the sealed ranges that end at or before a position. Some erasures did not keep the
+// digests of the erased content. A range that they affect is accepted if the log has recorded the file's checksum.
 func (c *unsaltedCheck) compare(i int, to eventstore.Position) error {
 	f := &c.manifest.Files[i]
 	for ; len(c.seals) > 0 && c.seals[0].To <= to; c.seals, c.rows, c.erased = c.seals[1:], nil, false {
@@ -111,7 +112,7 @@ func (c *unsaltedCheck) compare(i int, to eventstore.Position) error {
 	return nil
 }
 
-// columns splits the only row into its values.
+// columns splits the buffer, which must hold exactly one binary COPY row, into its column values. NULL becomes nil.
 func (r *copyRows) columns() (values [][]byte) {
 	for rest := r.b[2:]; len(rest) > 0; {
 		size := int32(binary.BigEndian.Uint32(rest))

@@ -26,11 +26,12 @@ type Source interface {
 	// Copy writes the events of a range, one per line. kept means that retention has compacted the range, so only some
 	// events remain. If to is 0, it copies to the end of the log.
 	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error
-	// Transactions is eventstore.Store.Transactions, or nil if the broker is too old for it.
+	// Transactions returns the first and last positions of the transactions that begin in a range (see
+	// eventstore.Store.Transactions), or nil if the broker is too old to report them.
 	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
 	// Events yields the events of a kind from a position on.
 	Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error]
-	// Note is eventstore.Store.NoteArchive.
+	// Note records in the log that a range has been archived (see eventstore.Store.NoteArchive).
 	Note(ctx context.Context, r eventstore.ArchivedRange) error
 }
 
@@ -62,7 +63,8 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 	return m, added, err
 }
 
-// write is Write for a caller that holds the lock.
+// write seals the log, archives its new events and applies its erasures to the files. It returns the number of files
+// added. The caller must hold the archive's lock.
 func (m *Manifest) write(ctx context.Context, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
 	if format == "" {
 		format = m.lastFormat()
@@ -159,8 +161,9 @@ func (f *File) archived() eventstore.ArchivedRange {
 	return eventstore.ArchivedRange{From: f.From, To: f.To, Events: f.Events, File: f.Name, SHA256: f.SHA256, Digest: f.Digest, Erased: f.Erased}
 }
 
-// left reports whether an error means that the broker does not know a seal, which retention may have dropped. If the
-// archive instead belongs to another log, the next verification detects that.
+// left reports whether an error means that the broker does not know a sealed range, presumably because retention has
+// dropped it from the log. If the real cause is that the archive belongs to another log, the next verification detects
+// that.
 func left(err error) bool {
 	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
 }
@@ -200,7 +203,8 @@ func (f *File) fill(ctx context.Context, from Source, dir storage.Store, events 
 	return f.saveTree(dir, &t)
 }
 
-// readEnds notes where the transactions and the last seals of the file end.
+// readEnds fetches two things from the log that a restore needs: the file's transaction boundaries, and its sealed
+// ranges whose log.sealed events lie beyond the file.
 func (f *File) readEnds(ctx context.Context, from Source, t *treeFile) error {
 	spans, err := from.Transactions(ctx, f.From, f.To)
 	if err != nil {
@@ -230,7 +234,7 @@ func (f *File) readEnds(ctx context.Context, from Source, t *treeFile) error {
 	return nil
 }
 
-// pack writes the file. lines must write this number of events, each on a line.
+// pack encodes and stores the file. The lines callback must write exactly the given number of events, one per line.
 func (f *File) pack(dir storage.Store, events int64, lines func(io.Writer) error) error {
 	return dir.Write(f.Name, func(file *os.File) error {
 		sum := sha256.New()

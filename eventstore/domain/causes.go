@@ -28,7 +28,7 @@ func ParseCauses(text string) (ids []MessageID, err error) {
 	return ids, nil
 }
 
-// AppendCauses appends the text that ParseCauses reads.
+// AppendCauses appends the IDs to b as a comma-separated list, the format that ParseCauses reads.
 func AppendCauses(b []byte, ids []MessageID) []byte {
 	for i, id := range ids {
 		if i > 0 {

@@ -22,10 +22,10 @@ func ParseDigest(s string) (d Digest, err error) {
 	return d, nil
 }
 
-// MarshalText is String.
+// MarshalText encodes the digest in hexadecimal.
 func (d Digest) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
-// UnmarshalText is ParseDigest.
+// UnmarshalText parses a digest from 64 hexadecimal digits.
 func (d *Digest) UnmarshalText(text []byte) error {
 	if len(text) != hex.EncodedLen(len(d)) {
 		return fmt.Errorf("parse digest %q: not %d hexadecimal digits", text, hex.EncodedLen(len(d)))
@@ -36,8 +36,8 @@ func (d *Digest) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Block is a part of a seal's range with its own digest. So a change can be located within
-// few events. A block begins after the block before.
+// Block is a run of consecutive events within a hash chain seal. It has its own digest, so that tampering can be
+// narrowed down to a few events. Each block starts where the previous one ends.
 type Block struct {
 	To     Position `json:"to"`
 	Events int64    `json:"events"`
@@ -91,7 +91,7 @@ type ChainPoint struct {
 	Seal   Position // position of the log.sealed event; 0 at the beginning of the chain
 }
 
-// String formats the place as one word.
+// String formats the chain point as "<to>:<seal>:<digest>".
 func (p ChainPoint) String() string {
 	return p.To.String() + ":" + p.Seal.String() + ":" + p.Digest.String()
 }
@@ -127,7 +127,7 @@ type ChainPage struct {
 	More    bool     // there are seals after End
 
 	Erased   int64      // events whose fields an erasure has rewritten
-	Erasures []Position // the message.erased events of the page, and those that account for its changes, in order
+	Erasures []Position // sorted message.erased events that are in this page, or explain its rewritten fields
 }
 
 // LogPin is something that keeps retention from dropping the log from a position on.

@@ -18,7 +18,7 @@ type Offset int64
 // String formats the offset in decimal.
 func (o Offset) String() string { return strconv.FormatInt(int64(o), 10) }
 
-// ParseOffset parses the result of String, as strictly as ParsePosition.
+// ParseOffset parses a decimal offset. It rejects signs, spaces and leading zeros.
 func ParseOffset(s string) (Offset, error) {
 	n, err := parseNumber(s)
 	if err != nil {
@@ -59,7 +59,7 @@ type Lease struct {
 // String formats the lease as "<partition>:<generation>".
 func (l Lease) String() string { return strconv.Itoa(l.Partition) + ":" + l.Generation.String() }
 
-// ParseLease parses the result of String, as strictly as ParsePosition.
+// ParseLease parses "<partition>:<generation>". It rejects signs, spaces and leading zeros.
 func ParseLease(s string) (l Lease, err error) {
 	partition, generation, _ := strings.Cut(s, ":")
 	n, err := parseNumber(partition)
@@ -73,10 +73,10 @@ func ParseLease(s string) (l Lease, err error) {
 	return l, nil
 }
 
-// MarshalText is String.
+// MarshalText returns the same text as String.
 func (l Lease) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
 
-// UnmarshalText is ParseLease.
+// UnmarshalText parses a lease of the form "<partition>:<generation>".
 func (l *Lease) UnmarshalText(text []byte) (err error) {
 	*l, err = ParseLease(string(text))
 	return err
@@ -92,7 +92,7 @@ type Reader struct {
 // String formats the reader as "<subscription>:<connection>".
 func (r Reader) String() string { return r.Subscription.String() + ":" + r.Connection.String() }
 
-// MarshalText is String.
+// MarshalText returns the same text as String.
 func (r Reader) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
 // UnmarshalText parses the result of String.
@@ -196,8 +196,8 @@ type SubscribeRequest struct {
 
 // Subscribed says where a subscription has begun.
 type Subscribed struct {
-	// HandOver commits last, unless it is nil, and gives up a lost partition. It is nil without
-	// SubscribeRequest.Handover or without a group.
+	// HandOver releases a partition that is being reassigned to another group member. It first commits the offset last,
+	// unless that is nil. HandOver is set only for a group subscription with SubscribeRequest.Handover.
 	HandOver func(ctx context.Context, by Lease, last *Offset) error
 	// AutoCommit makes acks count as commits, which the broker stores about once a second, and at once when the subscription
 	// ends or somebody waits for the point. It is nil without a point.
@@ -214,7 +214,7 @@ type Subscribed struct {
 	// Leases are the partitions that this member has now. It is nil without a group.
 	Leases []Lease
 
-	Partitions []int // the partitions of Leases
+	Partitions []int // partition numbers of the entries in Leases
 
 	// Generation is the version of the replication point. It changes with each reset, skip or new filter, which ends
 	// the subscription.
@@ -240,7 +240,7 @@ type StreamBatch struct {
 	Assigned bool
 	Held     []Lease
 
-	Partitions []int // the partitions of Held
+	Partitions []int // partition numbers of the leases in Held
 
 	Paused string // why the point delivers no messages now
 }

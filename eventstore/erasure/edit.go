@@ -37,7 +37,8 @@ type Edit struct {
 	Size    int               `json:"size,omitempty"`
 }
 
-// Apply changes an event as leat_core.apply_edits changes its row. It does not write to the event's slices.
+// Apply performs the edit on an in-memory event, without writing to the event's slices. leat_core.apply_edits is the
+// SQL equivalent.
 func (d *Edit) Apply(e *wire.Event) error {
 	switch d.Op {
 	case OpRoutingKey:
@@ -146,7 +147,7 @@ func decode(raw []byte) (value any) {
 	return value
 }
 
-// at is the operator #> of PostgreSQL.
+// at returns the element at a path in decoded JSON, or nil, like PostgreSQL's #> operator.
 func at(value any, path ...string) any {
 	for _, step := range path {
 		switch v := value.(type) {

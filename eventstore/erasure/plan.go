@@ -288,7 +288,7 @@ func (p *planner) forgetKeys(e *event) {
 	}
 }
 
-// eachProducer visits the paths at which an event has the state of a producer.
+// eachProducer visits each JSON path in an event's data that holds the state of a stream producer.
 func (s *Subject) eachProducer(e *event, visit func(channel string, path ...string)) {
 	if e.kind == eventstore.ProducerAdvanced {
 		visit(e.channel)

@@ -29,8 +29,8 @@ type scheduled struct {
 	edits   []Edit
 }
 
-// schedules decides which definitions are erased: those that the selection matches, and those that have published
-// one of the messages. The current definition of a schedule stays, because the schedule needs it.
+// schedules decides which schedule definitions to erase: those that match the erasure's selection, and those that
+// published an erased message. A schedule's current definition is kept, because it still needs it to run.
 type schedules struct {
 	runs   map[eventstore.Position]string // name of the schedule that published each message
 	live   map[string]*scheduled          // current definition of each schedule; nil if it was deleted
@@ -67,7 +67,8 @@ func (c *schedules) learn(s *Subject, e *event) (done bool) {
 	return true
 }
 
-// SetSchedules replaces what the events say about the current schedules by the rows of leat.schedules, a JSON array.
+// SetSchedules sets the current schedule definitions from the rows of leat.schedules, given as a JSON array. They
+// replace the definitions learned from events.
 func (s *Subject) SetSchedules(rows json.RawMessage) {
 	clear(s.schedules.live)
 	for _, d := range s.definitions(&event{kind: eventstore.CatalogSnapshot, data: map[string]any{"table": "schedules", "rows": decode(rows)}}) {
@@ -89,7 +90,7 @@ func (s *Subject) Follow(before, after *wire.Event) {
 	}
 }
 
-// definitions returns the definitions in an event that are not erased yet.
+// definitions returns the schedule definitions in an event that have not been erased yet.
 func (s *Subject) definitions(e *event) (all []*scheduled) {
 	add := func(d *scheduled, name string, key, headers any, payload []byte) {
 		d.headers, _ = headers.(map[string]any)
@@ -175,7 +176,8 @@ func (c *schedules) choose(s *Subject) {
 }
 
 // inForce returns a schedule's definition as of a position. If retention has dropped it, the next one from a catalog
-// snapshot is used. Earlier releases logged the message only in configurations.
+// snapshot is used. Definitions in applied configurations are a fallback, because earlier releases logged a schedule's
+// message only there.
 func inForce(all []*scheduled, position eventstore.Position) (found *scheduled) {
 	if own := slices.DeleteFunc(slices.Clone(all), func(d *scheduled) bool { return d.listed || d.since > position }); len(own) > 0 {
 		all = own

@@ -49,8 +49,8 @@ func (s *Selection) Conceal(reason string) string {
 	return reason
 }
 
-// Headers has a pair of objects for each wanted header. The headers of a message must contain one of each pair.
-// Publishers disagree on whether an id is a number or a string, so the pair has both spellings.
+// Headers selects messages by header values. Publishers may write an ID as a number or as a string, so each required
+// header is held as a pair with both forms. A message must match one form of every pair.
 type Headers [][2]map[string]any
 
 var decimal = regexp.MustCompile(`^-?(0|[1-9]\d{0,99})(\.\d{1,100})?$`)

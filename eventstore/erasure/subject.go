@@ -86,7 +86,7 @@ func (s *Subject) Add(ids ...eventstore.MessageID) (added []eventstore.MessageID
 	return added
 }
 
-// ErasedBefore names published messages that an earlier erasure has removed.
+// ErasedBefore records that an earlier erasure has already removed these published messages.
 func (s *Subject) ErasedBefore(ids ...eventstore.MessageID) {
 	for _, id := range ids {
 		if _, known := s.origins[id]; !known {
@@ -133,7 +133,8 @@ func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	s.events[e.Position] = kept
 }
 
-// Concerns reports whether Learn would keep an event. It does not look at the event's data.
+// Concerns reports whether an event may be relevant to the erasure, so that Learn would record it. It does not read
+// e.Data.
 func (s *Subject) Concerns(e *wire.Event) bool { return s.concerns(eventstore.Kind(e.Kind), e) }
 
 func (s *Subject) concerns(kind eventstore.Kind, e *wire.Event) bool {
@@ -152,7 +153,7 @@ func (s *Subject) concerns(kind eventstore.Kind, e *wire.Event) bool {
 	}
 }
 
-// isFailure reports whether events of a kind have a reason why their messages failed, or count them in the failure statistics.
+// isFailure reports whether events of this kind carry a failure reason, or count towards the failure statistics.
 func isFailure(kind eventstore.Kind) bool {
 	row := kinds.Of(kind)
 	return row.Has(kinds.Fails) || (row.State != "" && row.Texts != nil)

@@ -68,7 +68,7 @@ func IsFlowProof(text []byte) bool {
 	return json.Unmarshal(text, &head) == nil && head.Format == FlowProofFormat
 }
 
-// ParseFlowProof is ParseProof for a FlowProof.
+// ParseFlowProof decodes a FlowProof from JSON, and rejects unknown fields.
 func ParseFlowProof(text []byte) (*FlowProof, error) {
 	var p FlowProof
 	if err := json.Unmarshal(text, &p, json.RejectUnknownMembers(true)); err != nil {

@@ -11,7 +11,8 @@ import (
 )
 
 // The broker may sign a new checkpoint while the proofs of a flow's messages are being collected. The proofs then have
-// different checkpoints, and signatures alone do not show that these belong to the same log history.
+// different checkpoints, and signatures alone do not show that these belong to the same log history. So this file links
+// them with consistency proofs.
 
 // Extension is a consistency proof between two checkpoints of a FlowProof.
 type Extension struct {
@@ -51,7 +52,8 @@ func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof,
 	return nil
 }
 
-// latest verifies that the extensions lead from the checkpoint of each proof to a single one, and returns that.
+// latest verifies that the consistency proofs in p.Extensions link every proof's checkpoint to the same latest
+// checkpoint, and returns it.
 func (p *FlowProof) latest(keys *Trusted, proofs []Verified) (Checkpoint, error) {
 	open := map[int64]Checkpoint{} // checkpoints not yet linked to a later one, by tree size
 	fits := func(c Checkpoint) bool {

@@ -97,8 +97,9 @@ func (k Keys) Public() (public []string) {
 	return public
 }
 
-// WithOrigin returns the keys, followed by each of them under the name of a log. C2SP wants a log to sign under that name,
-// which changes with a restore, while auditors know a key by the name in its file.
+// WithOrigin returns the keys, followed by a copy of each that is named after the log (its origin). Both names are
+// needed: the C2SP checkpoint format expects a signature under the log's name, which changes with a restore, while
+// auditors know a key by the name in its file.
 func (k Keys) WithOrigin(origin string) Keys {
 	all := slices.Clone(k)
 	for _, key := range k {

@@ -35,8 +35,8 @@ type ProofEvent struct {
 	Path   [][]byte              `json:"path,omitempty" nullable:"false" doc:"RFC 6962 inclusion proof"`
 }
 
-// ProofField is a value with its salt, or only its commitment. Values are strings, so that they keep
-// their bytes when the file is reformatted.
+// ProofField is an event field in a proof: either its value and salt or, if the value is withheld, only its salted
+// hash. Values are strings, so that reformatting the file does not change their bytes.
 type ProofField struct {
 	Text     *string `json:"text,omitempty"`
 	Base64   []byte  `json:"base64,omitempty" doc:"the value, if it is not UTF-8"`
@@ -110,7 +110,7 @@ func (p *Proof) Verify(keys *Trusted, older *Checkpoint) (v Verified, err error)
 	return v, nil
 }
 
-// VerifyEvents is Verify for a checkpoint that the caller trusts.
+// VerifyEvents verifies the proof's events against a checkpoint that the caller already trusts. It checks no signature.
 func (p *Proof) VerifyEvents(c Checkpoint) (events []VerifiedEvent, err error) {
 	records, err := p.records()
 	if err != nil {

@@ -22,8 +22,8 @@ func rewritesOf(data []byte) ([]tree.Rewrite, error) {
 	return record.Rewrites, err
 }
 
-// records collects the field changes by erasures that the proof's log.resealed events record. Those events are verified
-// like all others in the proof.
+// records reads the proof's log.resealed events, which record the fields that erasures changed, and returns those
+// changes as a segment. These events are verified like all others in the proof.
 func (p *Proof) records() (*tree.Segment, error) {
 	var all tree.Stored
 	for i := range p.Events {

@@ -16,8 +16,8 @@ func receiptText(file domain.Digest) string {
 	return fmt.Sprintf("leat-erasure-receipt-1\nsha256 %s\n", file)
 }
 
-// Receipt returns a signed note which says that an erasure has written the file of an archive with this checksum. It stands in
-// for the log.archived event where the archive gets no further events. Without keys, it has no signature.
+// Receipt returns a signed statement that an erasure produced the archive file with this checksum. It takes the place
+// of the log.archived event in an archive that gets no further events. If there are no keys, it is unsigned.
 func (k Keys) Receipt(file domain.Digest) (string, error) {
 	if len(k) == 0 {
 		return receiptText(file), nil

@@ -38,7 +38,8 @@ func orderOf(data []byte) binary.ByteOrder {
 	}
 }
 
-// TextReader is Text for a stream. It waits for the first bytes.
+// TextReader returns r as UTF-8 without a byte order mark, converting from UTF-16 if the mark indicates it. The call
+// blocks until the first bytes arrive.
 func TextReader(r io.Reader) io.Reader {
 	from := bufio.NewReader(r)
 	head, err := from.Peek(len(mark))
@@ -55,7 +56,8 @@ func TextReader(r io.Reader) io.Reader {
 	return from
 }
 
-// textReader converts UTF-16 until an error, which it returns after the text before it.
+// textReader converts UTF-16 to UTF-8. After a read error, it returns the text already decoded before it returns the
+// error.
 type textReader struct {
 	from  *bufio.Reader
 	order binary.ByteOrder

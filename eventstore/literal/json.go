@@ -10,7 +10,8 @@ import (
 	"unicode/utf8"
 )
 
-// expectations pairs a part of the parser's error text with what the input needs there. The first match counts.
+// expectations maps substrings of the JSON parser's errors to a description of the input that was expected. The first
+// match wins.
 var expectations = [][2]string{
 	{"beginning of value", "a value"},
 	{"object key string", "a name in double quotes"},

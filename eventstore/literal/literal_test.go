@@ -14,7 +14,8 @@ import (
 	"leat/migrations/fuzztest"
 )
 
-// check parses each key. Its value is the printed result, or ! and a part of the error.
+// check runs parse on each input in cases, which maps it to the expected printed result, or to "!" followed by part of
+// the expected error.
 func check[T any](t *testing.T, parse func(string) (T, error), cases map[string]string) {
 	t.Helper()
 	for text, want := range cases {

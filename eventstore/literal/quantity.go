@@ -118,7 +118,7 @@ func Size(text string) (int64, error) {
 	}
 }
 
-// scale multiplies a decimal number that term has matched, and rounds down.
+// scale multiplies number, which must be a valid decimal, by factor and rounds down.
 func scale(number string, factor int64) *big.Int {
 	r, _ := new(big.Rat).SetString(number)
 	r.Mul(r, big.NewRat(factor, 1))

@@ -56,7 +56,7 @@ func shortTime(text string, zone *time.Location) (t time.Time, cause string) {
 	}
 	hhmm := 0
 	if m[6][0] == '+' || m[6][0] == '-' {
-		hhmm, _ = strconv.Atoi((strings.ReplaceAll(m[6], ":", "") + "00")[:5]) // dateTime has matched the digits
+		hhmm, _ = strconv.Atoi((strings.ReplaceAll(m[6], ":", "") + "00")[:5]) // cannot fail: the regexp matched digits
 	}
 	if size := max(hhmm, -hhmm); size >= 2400 || size%100 >= 60 {
 		return t, "there is no such offset"
@@ -64,7 +64,7 @@ func shortTime(text string, zone *time.Location) (t time.Time, cause string) {
 	return wall.Add(-time.Duration(hhmm/100*60+hhmm%100) * time.Minute), ""
 }
 
-// inZone returns the instant at which the clocks of zone show wall.
+// inZone converts a wall-clock time in the given time zone to an instant.
 func inZone(wall time.Time, zone *time.Location, dateOnly bool) (t time.Time, cause string) {
 	withOffsetOf := func(near time.Time) (time.Time, bool) {
 		_, assumed := near.In(zone).Zone()

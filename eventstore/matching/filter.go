@@ -44,7 +44,7 @@ func NewFilter(match *spec.Match) (Filter, error) {
 	}, nil
 }
 
-// faultOf says what is wrong with a filter that has its defaults, or returns "".
+// faultOf describes why a filter is invalid, or returns "". The filter's defaults must already be filled in.
 func faultOf(m *spec.Match) string {
 	_, badPattern := eventstore.ParsePattern(*cmp.Or(m.Pattern, new("")))
 	switch {

@@ -98,7 +98,8 @@ func standsFor(other, header any) bool {
 	return isText && (!ofBytes || shown == base64.StdEncoding.EncodeToString([]byte(text)) || inexact.MatchString(shown))
 }
 
-// appendStrings unwraps as many levels of arrays as the lax JSON path in leat_core.routes_of does.
+// appendStrings appends the strings in a JSON value to list, flattening nested arrays up to the given depth. This
+// mirrors the lax JSON path in leat_core.routes_of.
 func appendStrings(list []string, value any, levels int) []string {
 	if text, ok := value.(string); ok {
 		return append(list, text)
@@ -141,7 +142,8 @@ func normalize(value any) any {
 	return value
 }
 
-// contains is jsonb's operator @> below the top level.
+// contains reports whether the first JSON value contains the second, by the rules that PostgreSQL's jsonb operator @>
+// applies to nested values.
 func contains(have, want any) bool {
 	switch want := want.(type) {
 	case map[string]any:

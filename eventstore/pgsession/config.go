@@ -52,7 +52,7 @@ func Parse(url string) (*Config, error) {
 	return c, err
 }
 
-// ParseStandby is Parse for a server that need not be writable.
+// ParseStandby parses a connection string. Unlike Parse, it does not require a writable server.
 func ParseStandby(url string) (*Config, error) {
 	c, err := parse(url)
 	if err != nil {

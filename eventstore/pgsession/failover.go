@@ -40,15 +40,14 @@ func Writable(config *pgconn.Config) {
 	}
 }
 
-// Recovering reports whether a server refused a statement because it is a standby. A
-// standby has no unlogged tables. The routine distinguishes this error from others with the
-// same code.
+// Recovering reports whether a server refused a statement because it is a standby, which cannot read unlogged tables.
+// The error's Routine field distinguishes this from other errors with the same SQLSTATE.
 func Recovering(pg *pgconn.PgError) bool {
 	return pg.Code == "0A000" && pg.Routine == "get_relation_info"
 }
 
-// keep reports whether a session is still usable after an error. After a failover, the address may lead to another
-// server, but the pool would keep its connections to the old one.
+// keep reports whether a session is still usable after an error. It is not after a fatal error, or if the server is
+// read-only or in recovery. Otherwise the pool would keep its connections to the old primary after a failover.
 func keep(_ *pgconn.PgConn, err *pgconn.PgError) bool {
 	return err.SeverityUnlocalized != "FATAL" && err.Code != "25006" && !Recovering(err)
 }

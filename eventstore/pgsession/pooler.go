@@ -45,8 +45,9 @@ const header = 5
 // other statements.
 var vacuum = regexp.MustCompile(`(?i)^(\s|--.*\n)*vacuum\b`)
 
-// pooledWire sits between pgx and a pooler. It sends the preamble with each request that begins a transaction, and
-// hides the responses to it. pgx has no hook for this, and here no caller of the pool can forget it.
+// pooledWire sits between pgx and a connection pooler. It prepends the statements that apply the session settings to
+// each request that begins a transaction, and hides their responses. pgx has no hook for this, and at this level no
+// caller of the pool can forget it.
 //
 // It relies on pgx to write whole requests, and to wait for ReadyForQuery before the next one.
 type pooledWire struct {

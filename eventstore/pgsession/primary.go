@@ -43,8 +43,8 @@ type primary struct {
 	links   []*link   // connections to the current primary and to earlier ones
 }
 
-// primaryOf returns the state for the hosts of a connection. Copies of a pool's configuration share their Config, and
-// may have been given other hosts.
+// primaryOf returns the record that tracks the current primary among a connection's hosts. There is one per host list,
+// because copies of a pool's configuration share their Config but may have different hosts.
 func (c *Config) primaryOf(config *pgconn.Config) *primary {
 	known, _ := c.primaries.LoadOrStore(fmt.Sprint(endpoints(config), config.Database), &primary{})
 	return known.(*primary)
@@ -62,7 +62,7 @@ type link struct {
 	closed  <-chan struct{}
 }
 
-// followPrimary makes a new connection try the last known primary first, and notes where it arrives.
+// followPrimary makes a new connection try the last known primary first, and records which server it reaches.
 func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func(*pgconn.PgConn, session)) {
 	alive, sever := context.WithCancel(context.Background())
 	l = &link{began: time.Now(), sever: sever}

@@ -88,8 +88,9 @@ type timeout struct {
 
 var defaultTimeout = timeout{probeEvery: 10 * time.Second, blindFor: 10 * time.Minute}
 
-// A request may still be in the buffers of the kernel and of proxies long after it was written. Meanwhile its session
-// waits for the client, just as if the request was lost.
+// These bound the estimated upload time of a request, during which it is not considered lost. A request may sit in
+// kernel and proxy buffers long after it was written, and meanwhile its server session waits for the client, just as if
+// the request had been lost.
 const (
 	slowestUpload = 32 << 10 // bytes per second
 	mostBuffered  = 16 << 20

@@ -87,7 +87,8 @@ func (s settings) join(format, separator string) string {
 	return strings.Join(parts, separator)
 }
 
-// Unlike SET TRANSACTION, this form does not warn outside a transaction block. It also lasts for one transaction.
+// readCommitted sets the isolation level of the current transaction only. Unlike SET TRANSACTION, it raises no warning
+// outside a transaction block.
 const readCommitted = `set transaction_isolation = 'read committed'`
 
 // durability selects the configured synchronous_commit, raising off to on. It reads reset_val, which ignores what the
@@ -103,8 +104,8 @@ set local statement_timeout = 0; ` + readCommitted + `;
 select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'),
     ` + serverStart + `, ` + durability
 
-// resolve completes the settings for the server of conn, and reports whether a pooler is in between. It leaves the
-// server's start time in the connection, for sessionOf.
+// resolve adapts the session settings to the connection's server, and reports whether the connection goes through a
+// pooler. It stores the server's start time in the connection's CustomData, where sessionOf reads it.
 func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled bool, err error) {
 	results, err := conn.Exec(ctx, inspection).ReadAll()
 	if err != nil {

@@ -61,7 +61,7 @@ type watchedWire struct {
 	conn   net.Conn
 	link   *link
 
-	sent     atomic.Int64  // bytes of a request that has no ReadyForQuery yet; 0: a Read waits for notifications
+	sent     atomic.Int64  // size of the request in progress; if 0, a blocked Read is only awaiting notifications
 	reads    atomic.Uint64 // counts the starts and ends of watched reads, so it is odd during one
 	checking atomic.Bool   // a check is scheduled or runs
 	silent   atomic.Pointer[silenceError]
@@ -99,7 +99,7 @@ func (w *watchedWire) Read(into []byte) (int, error) {
 	return n, err
 }
 
-// follow notes the types of the messages that begin in data.
+// follow scans bytes from the server for PostgreSQL message headers, to track the connection's protocol state.
 func (w *watchedWire) follow(data []byte) {
 	for len(data) > w.left {
 		data, w.left = data[w.left:], 0

@@ -24,7 +24,7 @@ const probeEvery = 300 * time.Millisecond
 
 func outlastProbes(ctx context.Context) { supervise.Sleep(ctx, 5*probeEvery) }
 
-// watched returns a connection of a pool that probes often, and the proxy that it passes.
+// watched returns a connection that probes frequently for lost responses, and the test proxy that it goes through.
 func watched(t *testing.T) (*pgx.Conn, *dbtest.Proxy) {
 	t.Helper()
 	return watchedAt(t, dbtest.NewEmpty(t).Config().ConnConfig, "", time.Hour)

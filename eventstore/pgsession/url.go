@@ -31,7 +31,8 @@ func normalize(url string) (string, error) {
 	if scheme == "" {
 		return "", errMalformed
 	}
-	// In postgres://user:12/34@host/name, the host would be "user" and the database "34@host/name".
+	// Reject an unescaped / in the password. Otherwise postgres://user:12/34@host/name would parse as host "user" and
+	// database "34@host/name".
 	rest := url[len(scheme):]
 	address, _, _ := strings.Cut(rest, "?")
 	if _, name, _ := strings.Cut(address, "/"); strings.Contains(name, "@") {
@@ -40,7 +41,8 @@ func normalize(url string) (string, error) {
 	return "postgres://" + rest, nil
 }
 
-// misread reports whether part of a password may have ended up in a field that errors show.
+// misread reports whether parsing a malformed URL may have put part of the password into a field that error messages
+// show, such as the host.
 func misread(config *pgconn.Config) bool {
 	badHost := func(host string) bool {
 		return credentials.MatchString(host) || !strings.HasPrefix(host, "/") && strings.ContainsAny(host, "@;=")

@@ -72,7 +72,8 @@ type ProblemItem struct {
 	Detail string      `json:"detail"`
 }
 
-// Catalog is everything that is declared, in the form that plans compare.
+// Catalog holds all currently declared objects, in the form that is compared with a new configuration to plan its
+// changes.
 type Catalog struct {
 	Configuration                        // all declared objects, with default settings omitted
 	Exclusive     map[string]bool        // channels that belong to an AMQP connection

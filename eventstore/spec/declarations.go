@@ -44,7 +44,7 @@ type Match struct {
 	Mode    string          `json:"mode,omitempty" enum:"all,any" doc:"headers: whether a message needs all of the headers, the default, or any one"`
 }
 
-// WatermillPrefix and a topic make the name of a table of Watermill's SQL publisher.
+// WatermillPrefix precedes the topic in the table names of Watermill's SQL publisher.
 const WatermillPrefix = "watermill_"
 
 // RelaySpec declares a relay. Missing fields have their defaults.

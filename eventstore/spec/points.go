@@ -23,7 +23,7 @@ const pointAttempts = 5
 
 var pointRetry = Retry{Strategy: "exponential", BaseDelay: Duration(time.Second), MaxDelay: Duration(30 * time.Second), Jitter: 0.2}
 
-// Name identifies the point in plans.
+// Name returns the point's name as shown in a plan of configuration changes.
 func (s PointSettings) Name() string { return fmt.Sprintf("%s %q", s.Stream, s.Point) }
 
 // Complete fills in the defaults of the filter and of the failure policy.
@@ -45,7 +45,7 @@ func (s PointSettings) Complete() PointSettings {
 	return s
 }
 
-// WithPolicy returns the settings with those parts of a failure policy that are not the default.
+// WithPolicy returns a copy of s with the given failure policy, omitting values that equal the defaults.
 func (s PointSettings) WithPolicy(maxAttempts int, parkIn string, retry Retry) PointSettings {
 	if s.ParkIn = parkIn; maxAttempts != pointAttempts {
 		s.MaxAttempts = maxAttempts
@@ -56,7 +56,7 @@ func (s PointSettings) WithPolicy(maxAttempts int, parkIn string, retry Retry) P
 	return s
 }
 
-// Settings returns the settings of the point that plans compare.
+// Settings returns the point's settings, with defaults filled in, for comparison when planning a configuration change.
 func (s PointSettings) Settings() Settings {
 	s = s.Complete()
 	s.Partitions = cmp.Or(s.Partitions, 1)

@@ -18,7 +18,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the generated files")
 
-// The other forms of a policy are generated from spec.PolicyPatch, and are up to date.
+// The Go files generated from spec.PolicyPatch are up to date.
 func TestGeneratedPolicy(t *testing.T) {
 	t.Parallel()
 	templates := template.Must(template.New("").Funcs(template.FuncMap{"join": strings.Join}).ParseFiles("testdata/policy.tmpl"))
@@ -51,7 +51,8 @@ type member struct {
 
 type policy struct{ Top, Leaves []member }
 
-// members describes the policy. A flat struct has no groups, and names its fields after the columns.
+// members returns the policy's fields for the code generation templates. With flat, nested fields move to the top level
+// and are named after their database columns.
 func members(flat bool) (p policy) {
 	patch := reflect.TypeFor[spec.PolicyPatch]()
 	for _, f := range spec.PolicyFields() {

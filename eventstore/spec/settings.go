@@ -28,7 +28,7 @@ var asStored = jsonv2.JoinOptions(jsonv1.DefaultOptionsV1(), jsonv2.WithMarshale
 	return to.WriteToken(jsontext.String(time.Duration(d).Round(time.Microsecond).String()))
 })))
 
-// SettingsOf flattens a declaration. It panics if v has no JSON form.
+// SettingsOf flattens a declaration into a map from JSON paths to values. It panics if v cannot be encoded as JSON.
 func SettingsOf(v any) Settings {
 	text, err := jsonv2.Marshal(v, asStored)
 	if err != nil {
@@ -75,7 +75,8 @@ func canonical(value []byte) string {
 	return stringOrNumber.ReplaceAllStringFunc(string(v), storedNumber)
 }
 
-// maxExpanded is the size of the largest headers. Longer JSON keeps its exponents, which could multiply its size.
+// maxExpanded is the longest JSON in which numbers such as 1e9 are written out in full, which could multiply its size.
+// It equals the maximum size of message headers.
 const maxExpanded = 32 << 10
 
 var stringOrNumber = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?[\d.]+(?:[eE][+-]?\d+)?`)
@@ -141,7 +142,8 @@ func (s LinkSpec) Name() string {
 	return name
 }
 
-// DefaultMatch returns the match type for the links of an exchange of this type, or of another channel for "".
+// DefaultMatch returns the default match type for links from an exchange of the given type. Pass "" for a queue or
+// stream.
 func DefaultMatch(exchangeType string) string {
 	switch exchangeType {
 	case "direct":

@@ -11,7 +11,7 @@ func (p *PolicyPatch) Warning() string {
 	return p.Retry.Warning()
 }
 
-// Warning is PolicyPatch.Warning for the backoff of a queue or a point.
+// Warning describes retry backoff settings that are valid but probably unintended, or returns "".
 func (r *RetryPatch) Warning() string {
 	if base, most := r.BaseDelay, r.MaxDelay; base != nil && most != nil && *base > *most {
 		return fmt.Sprintf("The maximum delay is shorter than the base delay, so a retry waits at most %v. Raise the maximum delay to wait %v.", *most, *base)

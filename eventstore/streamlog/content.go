@@ -14,9 +14,8 @@ import (
 // less than denseFactor times their number, one range scan reads them.
 const denseFactor = 4
 
-// contentHead and contentTail are common to contentSQL and denseSQL. They join the copies u
-// with the original messages e, as far as the size allows. The headers of a copy override
-// those of the original message.
+// contentHead and contentTail are the SQL shared by contentSQL and denseSQL. They join message copies (u) with their
+// originals (e), up to the page's size limit. A copy's headers override those of the original.
 const (
 	contentHead = `
 select q.n,
@@ -64,8 +63,8 @@ const denseSQL = `-- streamlog.dense` + contentHead + `
     where e.position >= $4
       and e.position <= $5` + contentTail
 
-// fetchContent adds the content to the copies of a page. If the content is too large, the
-// page ends before the first copy without content.
+// fetchContent loads the payloads and headers of the page's message copies from their originals. If that reaches the
+// size limit, it truncates the page before the first copy that was not loaded.
 func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 	origins := make([]int64, len(b.copies))
 	overlays := make([]*string, len(b.copies))

@@ -36,14 +36,14 @@ type Cursor struct {
 	Next    eventstore.Offset
 	Span    int64 // number of positions that the next page searches, which Read adapts; 0 is a default
 
-	// row and position are lower bounds for the row that contains Next. Position 0 means
-	// that the position is not known.
+	// row and position are lower bounds for the first offset and the log position of the event that holds the message
+	// at Next. A position of 0 means unknown.
 	row      eventstore.Offset
 	position eventstore.Position
 }
 
-// After tells the cursor its preceding message, which saves Read a search, because positions increase with offsets. If
-// that message is a copy, its row may contain further messages.
+// After tells the cursor which message precedes it. Positions increase with offsets, so Read can resume after that
+// message's event without a search. A copy is ignored, because its event may contain further messages.
 func (c *Cursor) After(m *eventstore.StreamMessage) {
 	if m != nil && m.Offset == c.Next-1 && m.MessageID == m.OriginMessageID {
 		c.row, c.position = c.Next, eventstore.Position(m.MessageID)+1
@@ -247,7 +247,7 @@ type copied struct {
 	overlay *string // the copy's own headers, as JSON
 }
 
-// take handles one row.
+// take adds the messages of the current event row to the page.
 func (b *builder) take() error {
 	r := &b.row
 	b.page.First = r.first
@@ -328,7 +328,7 @@ func (b *builder) cutAt(index int) {
 	}
 }
 
-// texts lets messages share equal strings.
+// texts caches the last routing key and content type, so that consecutive messages can share the strings.
 type texts struct{ lastKey, lastType string }
 
 func (t *texts) key(key []byte) string {

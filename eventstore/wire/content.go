@@ -60,10 +60,11 @@ func embeddable(payload []byte) bool {
 		Valid(payload) && shallow(payload)
 }
 
-// Encoders and decoders refuse more than maxDepth levels, of which the document around a payload may take some.
+// JSON encoders and decoders reject nesting deeper than maxDepth. Of that, surroundingDepth levels are reserved for the
+// document that embeds a payload.
 const maxDepth, surroundingDepth = 10_000, 16
 
-// shallow reports whether valid JSON leaves room for the document around it.
+// shallow reports whether a valid JSON payload can be embedded in a document without exceeding the nesting limit.
 func shallow(payload []byte) bool {
 	const most = maxDepth - surroundingDepth
 	if len(payload) <= 2*most || bytes.Count(payload, []byte("["))+bytes.Count(payload, []byte("{")) <= most {

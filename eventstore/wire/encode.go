@@ -32,7 +32,7 @@ func Append(b []byte, v any) ([]byte, error) {
 	return append(b, text[begin:]...), nil
 }
 
-// MustAppend is Append for types that can always be written as JSON.
+// MustAppend appends the JSON of v to b, and panics on error. Use it only for types that can always be encoded.
 func MustAppend(b []byte, v any) []byte {
 	b, err := Append(b, v)
 	if err != nil {

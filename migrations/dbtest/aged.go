@@ -13,7 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// AgedPartition is the number of positions in a partition that Age makes, as earlier releases did.
+// AgedPartition is the number of positions in each partition that Age creates. It is the partition size of earlier
+// releases.
 const AgedPartition = 1 << 23
 
 const agedChannelsSQL = `
@@ -65,7 +66,8 @@ func age(ctx context.Context, pool *pgxpool.Pool, partitions int) error {
 	return nil
 }
 
-// agedEnv names the environment variable with the number of partitions that the databases of New begin with.
+// agedEnv names the environment variable that sets how many prefilled log partitions each test database from New starts
+// with.
 const agedEnv = "LEAT_TEST_AGED"
 
 // makeAged creates the template database with a long log, for LEAT_TEST_AGED. It deletes the channels that Age

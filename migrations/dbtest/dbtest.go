@@ -53,7 +53,8 @@ func Main(m *testing.M, functions ...fs.FS) int {
 	return MainIgnoring(m, nil, functions...)
 }
 
-// MainIgnoring is Main for tests with a library that leaves goroutines behind.
+// MainIgnoring runs the tests like Main, but exempts the given goroutines from the leak check, for libraries that leave
+// some running.
 func MainIgnoring(m *testing.M, goroutines []goleak.Option, functions ...fs.FS) int {
 	shared.functions, shared.cluster = functions, sync.OnceValues(shared.prepareCluster)
 	// Tests are short by default. make test-full runs them with -short=false.
@@ -89,7 +90,8 @@ func New(t testing.TB) *pgxpool.Pool {
 	return shared.clone(t, cmp.Or(shared.aged, shared.template))
 }
 
-// NewYoung is New with an empty log even under make test-hostile, for tests that lay out or restore the log themselves.
+// NewYoung creates a migrated test database whose log is empty, even under make test-hostile, where New prefills it. It
+// is for tests that lay out or restore the log themselves.
 func NewYoung(t testing.TB) *pgxpool.Pool {
 	t.Helper()
 	require.NoError(t, shared.open(), "start the test server")
@@ -103,7 +105,7 @@ func NewEmpty(t testing.TB) *pgxpool.Pool {
 	return shared.clone(t, "template0")
 }
 
-// NewURL is New for tests that also make their own connections.
+// NewURL creates a test database like New, and also returns its URL, for tests that open their own connections.
 func NewURL(t testing.TB) (*pgxpool.Pool, string) {
 	t.Helper()
 	pool := New(t)

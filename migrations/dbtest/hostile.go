@@ -69,7 +69,7 @@ func PoolConfig(url string) (*pgxpool.Config, error) {
 	return config.Pool, nil
 }
 
-// Connect is pgxpool.New with PoolConfig.
+// Connect opens a test pool that enforces Leat's session settings; see PoolConfig.
 func Connect(ctx context.Context, url string) (*pgxpool.Pool, error) {
 	config, err := PoolConfig(url)
 	if err != nil {

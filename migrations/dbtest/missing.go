@@ -16,8 +16,8 @@ func Missing(t testing.TB, format string, args ...any) {
 	t.Skipf("NOT CHECKED: "+format, args...)
 }
 
-// MissingModule is Missing for an optional PostgreSQL module. Only the default server must have it, because
-// not every version has a build with wal2json and JIT.
+// MissingModule skips a test that needs an optional PostgreSQL module which the server lacks. In CI it fails the test
+// instead, but only with the default server, because not every version has a build with wal2json and JIT.
 func MissingModule(t testing.TB, format string, args ...any) {
 	t.Helper()
 	if os.Getenv(pgserver.BinEnv) != "" {

@@ -36,7 +36,8 @@ func PgBouncer(t testing.TB, database, mode string) string {
 	}
 	server, err := pgconn.ParseConfig(database)
 	require.NoError(t, err)
-	// PgBouncer refuses to run as root, and another user cannot reach the server's private socket.
+	// Connect through a TCP proxy, because PgBouncer refuses to run as root, and other users cannot reach the server's
+	// private socket.
 	network, address := pgconn.NetworkAddress(server.Host, server.Port)
 	host, port, _ := strings.Cut(NewProxy(t, network, address).Addr(), ":")
 	password := ""

@@ -22,7 +22,8 @@ import (
 	"leat/migrations/pgserver"
 )
 
-// helperEnv contains a folder. With it, the test binary starts a server there and owns it.
+// helperEnv names an environment variable. If it is set to a folder, the test binary starts and owns a server in that
+// folder.
 const helperEnv = "LEAT_PGSERVER_HELPER"
 
 // helper prints the server's pid and URL, and waits for the end of its input.
@@ -153,7 +154,7 @@ func TestNormalUser_System(t *testing.T) {
 	require.NoError(t, err)
 	dir := tempDir(t)
 	require.NoError(t, os.Chown(dir, uid, gid))
-	// The test binary is in a folder that other users cannot read.
+	// Copy the test binary, because other users cannot read its folder.
 	program := filepath.Join(dir, "program")
 	text, err := os.ReadFile(os.Args[0])
 	require.NoError(t, err)

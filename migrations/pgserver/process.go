@@ -64,7 +64,8 @@ func (p *process) run(started chan<- error, out, in *os.File, log *slog.Logger) 
 		p.tail.copy(out, log)
 	}()
 	p.err = p.cmd.Wait()
-	// Children of the server may live a moment longer, and keep the pipe open.
+	// Wait at most a second for the rest of the server's log, because its children may outlive it and keep the pipe
+	// open.
 	select {
 	case <-logged:
 	case <-time.After(time.Second):
@@ -155,8 +156,8 @@ func (t *tail) copy(from io.Reader, log *slog.Logger) {
 // diskFull is how the system reports a full disk.
 const diskFull = "No space left on device"
 
-// notReady begins the server's response to a client that connects too early. waitReady is
-// such a client.
+// notReady is the prefix of PostgreSQL's error for a client that connects before the server is ready. It is expected
+// while waitReady polls the server.
 const notReady = "FATAL:  the database system is "
 
 // severity says how to treat a kind of log line.
@@ -165,8 +166,8 @@ type severity struct {
 	keep  bool // keep the line for the error that says why the server ended
 }
 
-// severities of the server. ERROR is a failed statement, and FATAL is mostly the end of a
-// single session. Their clients get these errors themselves.
+// severities maps PostgreSQL's log severities to how their lines are logged. ERROR (a failed statement) and FATAL
+// (usually the end of one session) get only debug level, because the affected client receives the error anyway.
 var severities = map[string]severity{
 	"LOG":     {level: slog.LevelDebug},
 	"INFO":    {level: slog.LevelDebug},

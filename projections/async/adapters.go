@@ -49,13 +49,13 @@ func (l *outcome) fail(err error) {
 type schema struct{ runner *runner }
 
 // nextSQL chooses the next batch for the projection generations in one state (live or building), and locks their rows.
-// So only one broker at a time handles a generation, and the commands of control.go wait for the end of the batch.
+// So only one broker at a time handles a generation, and commands such as Stop wait for the end of the batch.
 // Generations at the same position share a batch. If they are at different positions, the batch is for the generation
 // that has waited longest.
 //
-// Without generations, there is nothing to do now: there are no new events, another transaction handles a batch, or the
-// generations were stopped or have failed. A later statement must read the log, because this one does not see all
-// events up to the settled position (up to which all writers have finished).
+// It returns no generations if there are no new events, another transaction is handling a batch, or they are all
+// stopped or failed. The events must be read by a later statement, because this one's snapshot may miss some below the
+// settled position (up to which all writers have finished).
 const nextSQL = `-- async.next
 with settled as materialized (
     select leat_core.settled_position() as position
@@ -67,7 +67,7 @@ with settled as materialized (
     where p.state = $3
       and not p.stopped
       and p.failed_position is null
-      -- A generation that is being built may have caught up, and can then replace the live one.
+      -- Select a generation that is being built even if it has no new events, so that it can replace the live one.
       and (p.position < (select s.position from settled s) or p.state = 'building')
     for update of p skip locked
 ), chosen as (
@@ -88,8 +88,8 @@ from (select) one
 left join settled s on true
 left join chosen c on true
 left join lateral (
-    -- The batch size counts from the first event, so a gap of positions before it does not make the batch smaller.
-    -- least ignores values that are null.
+    -- Count the batch size from the first unprocessed event, so that unused positions before it do not shrink the
+    -- batch. Bounds that are null have no effect, because least() ignores them.
     select greatest(c.position, least(s.position, c.next, (
         select e.position from leat_core.next_event(c.position + 1) e where e.position <= s.position) + $4 - 1)) as position
 ) e on true`
@@ -139,7 +139,8 @@ func (s schema) InsertQuery(wsql.InsertQueryParams) (wsql.Query, error) {
 	return wsql.Query{}, errors.New("projections only read the log")
 }
 
-// offsets stores the checkpoints.
+// offsets is the watermill-sql offsets adapter. It saves each projection's log position (checkpoint) in
+// leat.projections.
 type offsets struct{ runner *runner }
 
 const moveSQL = `-- async.move
@@ -156,7 +157,7 @@ func (o offsets) AckMessageQuery(wsql.AckMessageQueryParams) (wsql.Query, error)
 	return wsql.Query{Query: moveSQL, Args: o.runner.outcome.batch.checkpoints()}, nil
 }
 
-// checkpoints are the parameters of moveSQL.
+// checkpoints returns each projection's name, generation and new position, as arguments for moveSQL, which saves them.
 func (b *batch) checkpoints() []any {
 	var (
 		names       []string

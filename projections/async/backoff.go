@@ -29,8 +29,9 @@ func (c Config) task(name string) *supervise.Task {
 	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: minBackoff, Max: c.mostWait}}
 }
 
-// HandleError examines the last transaction's outcome. It ignores noMsg, which the subscriber also sets after a failed
-// read. The subscriber does not pass it commit errors.
+// HandleError returns how long Watermill's subscriber should wait after a transaction. It relies on the outcome that
+// the runner recorded, because the subscriber omits commit errors, and sets its "no message" argument after a failed
+// read too.
 func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time.Duration {
 	r := b.runner
 	select {

@@ -16,9 +16,9 @@ func (Consumers) Name() string { return "consumers" }
 // Version implements Projection.
 func (Consumers) Version() int { return 1 }
 
-// The broker itself dead-letters messages when a lease or a time to live ends. These do not
-// count as actions of a consumer. Neither do the other messages of a key, which an opening
-// circuit dead-letters.
+// consumersSQL adds a batch of events to the per-consumer counts in leat.consumer_activity. Dead-lettering that the
+// broker does itself is not attributed to a consumer: on lease expiry, on TTL expiry, or when an opening circuit
+// dead-letters the rest of a key.
 const consumersSQL = `-- async.consumers
 insert into leat.consumer_activity as c (generation, channel_id, consumer, first_seen, last_seen, delivered, acked, failed, released)
 with e as (

@@ -77,8 +77,8 @@ func (s *Service) Skip(ctx context.Context, name, actor string) (bool, error) {
 const wholeFromSQL = `-- async.wholeFrom
 select greatest((select b.first_position from leat.log_begin b), (select max(g.high) + 1 from leat.log_gaps g))`
 
-// rebuildSQL retires any rebuild for older code, and starts a new generation of the projection. The insert consumes the
-// whole CTE retired first, so any generation still being built at that point has the same code version.
+// rebuildSQL retires any rebuild started by an older version of the projection, and starts a new generation. The insert
+// reads all of the "retired" CTE to make that update run first, so no older rebuild is left for it to conflict with.
 const rebuildSQL = `-- async.rebuild
 with retired as (
     update leat.projections p

@@ -20,7 +20,7 @@ const countedSQL = `-- async.counted
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
 from (` + failingKeysHead + ` and e.position = any ($4)` + failingKeysTail + `) c (` + failingColumns + `)`
 
-// othersSQL returns the contribution of all other events to the given rows.
+// othersSQL recomputes the given rows of leat.failing_keys from the log, leaving out the events at the positions in $4.
 const othersSQL = `-- async.others
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
 from (` + failingKeysOfLog + ` and e.channel_id = any ($5) and e.position <> all ($4)` + failingKeysTail + `
@@ -29,7 +29,8 @@ where (c.channel_id, c.routing_key, c.reason) in (select * from unnest($5::integ
 
 const failingColumns = `generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message`
 
-// affectedSQL returns the given rows, plus the rows derived from events that may no longer be in the log.
+// affectedSQL returns the rows of leat.failing_keys that an erasure affects: those listed in $5 to $7, plus those that
+// match an erased message or key, whose events may no longer be in the log.
 const affectedSQL = `-- async.affected
 select k.channel_id, k.routing_key, k.reason, k.failures + k.dead, true
 from leat.failing_keys k
@@ -158,7 +159,8 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 	return err
 }
 
-// finish replaces the rows that lost events, and increments those that only gained some.
+// finish updates leat.failing_keys after the erasure. It rewrites the rows from which failures were removed, and
+// increments those that only gained failures.
 func (r *recount) finish(ctx context.Context) error {
 	after, err := r.count(ctx)
 	if err != nil {

@@ -18,11 +18,10 @@ func (Failures) Name() string { return "failures" }
 // Version implements Projection.
 func (Failures) Version() int { return 1 }
 
-// The last nack of a message causes only a message.dead_lettered event. When a lease ends
-// for the last time, there is a message.lease_expired event as well. Messages that a
-// circuit dead-letters after the first have not failed. The routing key comes from the
-// event that made the message: a publish, or a copy, whose event is just after the
-// message's id.
+// failuresSQL adds the failures in a range of the log to the counts in leat.failing_keys. It allows for a final nack
+// logging only message.dead_lettered, whereas a final lease expiry also logs message.lease_expired. Messages
+// dead-lettered by an open circuit do not count as failures. The routing key comes from the message's publish event, or
+// from its copy event, whose position closely follows the message's id.
 const failuresSQL = `-- async.failures
 insert into leat.failing_keys as k (generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message)` + failingKeysSQL + addToFailingKeys
 
@@ -39,8 +38,8 @@ const failingKeysSQL = failingKeysHead + failingKeysTail
 // Callers may insert another condition on the event e between the head and the tail of this query.
 const failingKeysHead = failingKeysSelect + `leat.events e` + failingKeysWhere
 
-// failingKeysOfLog is a variant of failingKeysHead that reads the log piece by piece, so it suits a range of any
-// length.
+// failingKeysOfLog is the first part of a query for failures by routing key. Unlike failingKeysHead, it reads the log
+// piece by piece, so it suits a range of any length.
 const failingKeysOfLog = failingKeysSelect + `leat_core.walk($q$
         select e.position, e.channel_id, e.at, e.kind, e.actor, e.data, e.message_ids, e.message_ranges from leat.events e
         where e.position >= $1 and e.position < $2 and e.message_ids is not null
@@ -128,7 +127,7 @@ func (Failures) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	return err
 }
 
-// fails reports whether failuresSQL counts the event.
+// fails reports whether an event counts as a failed attempt. It must agree with failuresSQL.
 //
 // kinds: fails
 func fails(h batchEvent) bool {

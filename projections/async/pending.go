@@ -39,7 +39,8 @@ type pending map[blockKey]*block
 
 func keyOf(channel eventstore.ChannelID, id int64) blockKey { return blockKey{channel, id / blockSize} }
 
-// want adds an empty block for a message, for load to fill.
+// want marks the leat.pending_messages row that covers a message for loading, by adding an empty placeholder to the
+// cache.
 func (p pending) want(channel eventstore.ChannelID, id int64) {
 	key := keyOf(channel, id)
 	if p[key] == nil {
@@ -58,7 +59,8 @@ func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry)
 	b.changed = true
 }
 
-// turn marks a message as dead-lettered or recovered. A message that had expired has no entry.
+// turn marks a message as dead-lettered or recovered. It creates the entry if there is none, as for a message that is
+// dead-lettered after expiring.
 func (p pending) turn(m *minute, channel eventstore.ChannelID, id int64, dead bool) {
 	e := p[keyOf(channel, id)].entries[id]
 	e.dead, e.leased = dead, 0
@@ -80,8 +82,8 @@ func (p pending) alter(channel eventstore.ChannelID, id, due, now int64) {
 	b.changed = true
 }
 
-// deliver notes the delivery of a message. For the first one, it returns since when the
-// message has waited.
+// deliver records a delivery of a message. It returns the time at which the message began to wait, and whether this is
+// its first delivery.
 func (p pending) deliver(channel eventstore.ChannelID, id, now int64) (start int64, first bool) {
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]

@@ -12,8 +12,8 @@ import (
 	"leat/eventstore"
 )
 
-// applyAll applies a range. If the projection cannot apply an event, it applies all events
-// before this one, and failed is the error of the event. err is a temporary error: then
+// applyAll applies a range of events, and returns the position reached. If the projection cannot handle an event, it
+// stops before that event and returns the cause in the "failed" result. A non-nil err is a temporary error, after which
 // nothing of the range may be committed.
 func (t *target) applyAll(ctx context.Context, tx pgx.Tx, all Range) (done eventstore.Position, failed, err error) {
 	if all.After >= all.UpTo {
@@ -59,7 +59,8 @@ func (t *target) apply(ctx context.Context, tx pgx.Tx, part Range) error {
 	return savepoint.Commit(ctx)
 }
 
-// guarded turns a panic into an error. The router would turn it into a nack.
+// guarded calls the projection's Apply and converts a panic into an error. Otherwise Watermill's router would recover
+// the panic and nack the batch.
 func (t *target) guarded(ctx context.Context, tx pgx.Tx, part Range) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {

@@ -289,8 +289,8 @@ func TestRebuildBesideTheLiveOne(t *testing.T) {
 	require.Len(t, rebuilt, 1)
 	require.Equal(t, "ann", rebuilt[0]["actor"])
 
-	// The service builds a generation for a newer version of the code by itself, beside the
-	// old one. It ends a rebuild for the old code.
+	// When a projection's code version increases, the service automatically builds a new generation alongside the live
+	// one, and cancels any rebuild for the old version.
 	stop()
 	do(t, pool, `insert into leat.projections (name, generation, version, state) values ('statistics', 3, 1, 'building')`)
 	cfg.Projections[0] = slow{version: 2, from: 99}

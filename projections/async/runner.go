@@ -31,8 +31,8 @@ const (
 	building = "building" // this generation will replace the live one
 )
 
-// runner moves all generations of one state along the log. Live generations have a runner
-// of their own, so that they do not wait for those that are being built.
+// runner applies new events to the projection generations in one state, live or building. Each state has its own
+// runner, so that a rebuild does not delay the live projections.
 type runner struct {
 	Config
 	state   string

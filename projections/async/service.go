@@ -95,7 +95,8 @@ func (s *Service) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// declareSQL makes the first generation. It reports whether the live one belongs to older code.
+// declareSQL registers a projection as generation 1 if it is new. It reports whether the live generation was built by
+// an older version of the projection's code.
 const declareSQL = `-- async.declare
 with made as (
     insert into leat.projections (name, generation, version, state, actor)
@@ -105,7 +106,8 @@ with made as (
 )
 select exists (select from leat.projections p where p.name = $1 and p.state = 'live' and p.version < $2)`
 
-// declare makes sure that each projection has a generation for this code.
+// declare registers each projection that is new, and starts a rebuild of each whose stored version is older than this
+// binary's.
 func (s *Service) declare(ctx context.Context) error {
 	for _, p := range s.cfg.Projections {
 		var old bool

@@ -14,7 +14,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// Every table is in one of these three lists.
+// These three lists classify every table by how it grows.
 var (
 	// Tables that grow with traffic. The test checks that they shrink again.
 	shrinking = strings.Fields(`channel_flows channel_minutes checkpoint_runs circuits closed_partitions consumer_activity dedup events failing_keys

@@ -77,7 +77,7 @@ type fold struct {
 	minutes map[minuteKey]*minute
 	totals  totals
 	pending pending
-	spans   []span                 // ranges of blocks to load, if their rows exist
+	spans   []span                 // ranges of leat.pending_messages rows to load, if they exist
 	deleted []eventstore.ChannelID // channels whose rows are deleted
 }
 

@@ -21,9 +21,9 @@ type beginner struct {
 }
 
 // beginSQL begins the transaction of one batch. It is read committed, because events must be read in a later snapshot
-// than the one that found the settled position (up to which all writers have finished). A crash may lose its commit:
-// then it loses the effects and the checkpoint together. With the other settings, the planner reads the log by ranges
-// of positions, even without statistics, and compiles no plans (see migrations).
+// than the one that found the settled position (up to which all writers have finished). Asynchronous commit is safe,
+// because a crash loses the projection's changes and its checkpoint together. The other settings force index range
+// scans of the log, even without statistics, and disable JIT (see migrations).
 const beginSQL = `begin isolation level read committed;
 set local synchronous_commit = off;
 set local enable_seqscan = off;
@@ -61,8 +61,8 @@ type batchTx struct {
 // errEnded is returned to a handler that starts after its transaction has ended.
 var errEnded = errors.New("the transaction of the batch has ended")
 
-// work runs the handler. The next statement of the subscriber reports its error. A nack
-// would only send the message again, in the same transaction.
+// work runs the batch handler f in the transaction, and saves its error for the subscriber's next statement to report.
+// A nack would not do, because Watermill would just redeliver the batch in the same transaction.
 func (t *batchTx) work(f func(pgx.Tx) error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,8 +107,8 @@ func (t *batchTx) QueryContext(ctx context.Context, query string, args ...any) (
 	return &batchRows{Rows: rows, outcome: t.outcome}, nil
 }
 
-// Commit commits the transaction if the checkpoint has moved, and otherwise rolls it back.
-// The subscriber only logs the error, so the outcome keeps it.
+// Commit commits the transaction if the checkpoint has moved, and otherwise rolls it back. It also records a commit
+// error in t.outcome for the runner, because Watermill's subscriber only logs it.
 func (t *batchTx) Commit() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

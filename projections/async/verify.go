@@ -19,7 +19,8 @@ type Difference struct {
 	Log, View  json.RawMessage
 }
 
-// differencesSQL completes a statement that defines the relations log and view.
+// differencesSQL selects the rows that differ between two CTEs, "log" (expected) and "view" (stored). It is appended to
+// a WITH clause that defines them.
 const differencesSQL = `
 select d.channel_id, to_jsonb(d) - '{logged,generation}'::text[] || jsonb_build_object('projection', $5::text), d.logged
 from (
@@ -140,8 +141,9 @@ func Verify(ctx context.Context, pool *pgxpool.Pool, limit int) (all []Differenc
 	return all, nil
 }
 
-// A hashed EXCEPT keeps all rows in memory, whatever work_mem says, while a sorted one spills to temporary files. The lock
-// precedes the snapshot, which would not keep retention from dropping partitions.
+// beginVerifySQL disables hash aggregation, because a hashed EXCEPT keeps all rows in memory regardless of work_mem,
+// while a sorted one spills to disk. It also locks the log before the snapshot is taken, because a snapshot alone would
+// not stop retention from dropping partitions.
 const beginVerifySQL = "set local jit = off; set local enable_hashagg = off; lock table only leat.events in access share mode"
 
 func verify(ctx context.Context, tx pgx.Tx, p Projection, limit int) ([]Difference, error) {

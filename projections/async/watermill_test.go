@@ -122,7 +122,8 @@ func TestWatermillKnowsNoReadCommitted(t *testing.T) {
 	require.Equal(t, "read committed", level.Load())
 }
 
-// Watermill never acks position 0, and would create its own tables.
+// Two Watermill quirks do no harm: it never acks position 0, but the log starts at 1, and it is kept from creating its
+// own tables.
 func TestWatermillPositionsAndTables(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

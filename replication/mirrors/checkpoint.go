@@ -69,9 +69,9 @@ func (w *worker) load(ctx context.Context) (s state, err error) {
 	return s, nil
 }
 
-// saveSQL stores a mirror's progress. The column next moves backwards only if it still equals $3, so that a concurrent
-// skip is not undone. An offset from before a database restore is not saved, because it could skip messages published
-// since.
+// saveSQL stores a mirror's progress. The stored position may move backwards only if it is unchanged since the worker
+// last saw it ($3), so that an operator's concurrent skip is not undone. An offset from before a database restore is
+// not saved, because it could skip messages published since.
 const saveSQL = `-- mirrors.save
 with moved as (
     update leat.mirrors m

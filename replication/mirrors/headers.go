@@ -11,8 +11,8 @@ const positionHeader = "Leat-Position"
 
 type header struct{ name, value string }
 
-// headers returns all headers of a copy. A text header keeps its name if the target can carry it. All others are in
-// Leat-Headers, as JSON.
+// headers returns the headers to send with a mirrored message. A string-valued header is sent under its own name if the
+// target supports it. All others are encoded together as JSON in the Leat-Headers header.
 func (m *message) headers(carries func(header) bool) []header {
 	list := append(slices.Clip(m.own), header{positionHeader, m.position.String()})
 	var rest map[string]json.RawMessage
@@ -44,8 +44,9 @@ func isPlain(h header) bool {
 		strings.TrimSpace(h.value) == h.value && !strings.ContainsFunc(h.value, unicode.IsControl)
 }
 
-// fitsNATS also requires the name to be an HTTP token. Older servers look for their own headers anywhere in the header
-// block, and clients take an empty message with a Status for a control message.
+// fitsNATS reports whether a header can be sent as a native NATS header: one line of text, under an unreserved name
+// that is an HTTP token. It must not contain "Nats-", because older servers look for their own headers anywhere in the
+// header block. An empty message must not have a Status header, because clients would take it for a control message.
 func (m *message) fitsNATS(h header) bool {
 	return isPlain(h) && !strings.ContainsAny(h.name, `"(),/;<=>?@[\]{}`) && !strings.Contains(h.name+" "+h.value, "Nats-") &&
 		(h.name != "Status" || len(m.payload) > 0)

@@ -22,9 +22,10 @@ type kafkaTarget struct {
 	retention time.Duration // the topic's retention; 0 if records do not expire
 }
 
-// openKafka keeps to the first transaction protocol, which all servers have, and in which commit adds the group to the
-// transaction itself. TxnOffsetCommit 5 belongs to the second one (KIP-890), and franz-go would choose it for a request of
-// ours even where the cluster has not enabled that. With this limit, it uses the first for all requests.
+// openKafka connects a transactional producer to the target topic. It uses version 1 of Kafka's transaction protocol,
+// which all servers support, and in which the client explicitly adds the consumer group to the transaction. Capping
+// TxnOffsetCommit at version 4 makes franz-go use that protocol throughout. Otherwise it would send our request as
+// version 5, part of the newer protocol (KIP-890), even to a cluster that has not enabled it.
 func openKafka(ctx context.Context, t Address) (_ target, err error) {
 	k := &kafkaTarget{topic: t.Name, id: "leat-mirror-" + t.Name}
 	versions := kversion.Stable()
@@ -56,7 +57,8 @@ func (k *kafkaTarget) prepare(ctx context.Context) (err error) {
 
 func (k *kafkaTarget) close() { k.client.Close() }
 
-// committed returns the id that the last transaction stored, or "" if the group has expired.
+// committed returns the source position of the last mirrored message, which each transaction stores with the consumer
+// group's offset. It returns "" if the group has expired.
 func (k *kafkaTarget) committed(ctx context.Context) (string, error) {
 	request := kmsg.NewPtrOffsetFetchRequest()
 	request.Group, request.RequireStable = k.id, true

@@ -44,8 +44,9 @@ func logins(t Address) (list []*login) {
 	return list
 }
 
-// dialKafka returns a client that has logged in. It tries each mechanism by itself: Kafka keeps a password for each kind
-// of SCRAM, and franz-go moves on to the next mechanism only if the server lacks one altogether.
+// dialKafka returns an authenticated client. It tries each SASL mechanism with a separate client: Kafka stores a
+// separate password for each SCRAM variant, and franz-go falls back only when a mechanism is unsupported, not when a
+// login fails.
 func dialKafka(ctx context.Context, t Address, options ...kgo.Opt) (*kgo.Client, error) {
 	options = append(options, kgo.ClientID("leat"), kgo.SeedBrokers(t.Hosts...))
 	if t.TLS {

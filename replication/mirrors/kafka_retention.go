@@ -45,8 +45,9 @@ func (k *kafkaTarget) readRetention(ctx context.Context) (time.Duration, error) 
 	return retention, nil
 }
 
-// stamp gives a record the time of its publish. Kafka's retention counts from that timestamp, and would delete a backfill
-// before anybody has read it. So each record gets at least half of the retention, and timestamps keep their order.
+// stamp sets a record's timestamp to its publish time, but no further back than half the topic's retention. Kafka's
+// retention counts from that timestamp, so old backfilled records would otherwise be deleted before anybody could read
+// them. Timestamps keep their order.
 func (k *kafkaTarget) stamp(r *kgo.Record, published, now time.Time) {
 	r.Timestamp = published
 	if oldest := now.Add(-k.retention / 2); k.retention > 0 && published.Before(oldest) {

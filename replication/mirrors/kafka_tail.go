@@ -44,7 +44,7 @@ func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
 		}
 	}
 	found.empty = len(records) == 0
-	if committed != "" && !found.blank() && (found.last == nil || len(found.ends) > 1) { // the newest record may have expired while other partitions keep older ones
+	if committed != "" && !found.blank() && (found.last == nil || len(found.ends) > 1) { // prefer the committed position: the newest record may expire before older ones elsewhere
 		found.last, err = parsePosition(committed)
 	}
 	return found, err

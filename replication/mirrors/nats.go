@@ -32,8 +32,9 @@ type natsTarget struct {
 	// Until refillUntil, message IDs get a suffix, because NATS remembers the IDs of purged messages for its duplicate
 	// window and would drop them when resent. The expected sequence still rejects real duplicates.
 	refillUntil time.Time
-	// chained makes each message of a batch expect the id of the one before, which is lastID. That is unsafe in a replicated
-	// stream: each replica checks the id for itself, and one that has just caught up from a snapshot does not know it.
+	// chained makes each publish in a batch conditional on the previous message's ID (lastID). It is off for replicated
+	// streams, where that is unsafe: each replica checks the ID itself, and one that has just caught up from a snapshot
+	// does not know it.
 	chained bool
 	lastID  string
 }
@@ -79,9 +80,10 @@ func (n *natsTarget) find(ctx context.Context) (err error) {
 
 func (n *natsTarget) close() { n.conn.Close() }
 
-// write sends the first message alone, and then pipelines the rest, each with its expected sequence number. If another
-// write takes one of those numbers, NATS rejects that message but accepts the next, unless each also expects its
-// predecessor's ID. So a stream in which NATS writes delete markers gets one message at a time.
+// write sends the first message alone, then pipelines the rest, each with its expected sequence number. If another
+// writer takes one of those numbers, NATS rejects that message but accepts the next, leaving a gap, unless each message
+// also names its predecessor's ID. NATS itself is such a writer when the stream has delete markers enabled, so those
+// streams get only one message per call.
 func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
 	if err := n.writeOne(ctx, &messages[0], ends); err != nil {
 		return 0, err
@@ -93,8 +95,8 @@ func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64
 	return 1 + n.writeMany(ctx, messages[1:], ends), nil
 }
 
-// writeOne stores a message, unless NATS reports it as a duplicate that is stored after the previous mirrored message,
-// whose sequence is in ends.
+// writeOne publishes one message to NATS and waits for the ack. A duplicate counts as written if NATS holds it after
+// the previous mirrored message, whose sequence number is ends[0].
 func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) error {
 	for {
 		response, err := n.send(m, n.end, false)
@@ -136,7 +138,7 @@ func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []i
 			displaced = displaced || rejected(err)
 		case i == stored:
 			stored, end = stored+1, int64(ack.Sequence)
-		case displaced: // another writer has left a gap before this copy, so it is sent again after the missing one
+		case displaced: // stored after a rejected message, so it will be resent to restore the order
 			end = int64(ack.Sequence)
 		}
 	}
@@ -144,8 +146,8 @@ func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []i
 	return stored
 }
 
-// rejected reports whether NATS has certainly not stored a message. After a timeout it may have, and a conflict means that
-// it is storing another broker's copy.
+// rejected reports whether an error proves that NATS did not store a message. A timeout does not prove that. Neither
+// does a conflict, which means that NATS is storing the same message from another broker.
 func rejected(err error) bool {
 	e, ok := errors.AsType[*jetstream.APIError](err)
 	return ok && e.Code == natsBadRequest

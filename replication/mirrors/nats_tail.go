@@ -60,8 +60,8 @@ func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 	return found, nil
 }
 
-// rewind searches the last batch, after the confirmed sequence number, for a message from another writer. That message
-// may have taken the place of a mirrored one, so found is moved back to the mirrored message before it.
+// rewind searches the unconfirmed part of the last batch for a message from another writer. Such a message may have
+// displaced a mirrored one, so the resume position is moved back to the mirrored message before it.
 func (n *natsTarget) rewind(ctx context.Context, found *tail, confirmed int64) error {
 	if n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
 		return nil // a stream with delete markers is written one message at a time, so it has no gaps

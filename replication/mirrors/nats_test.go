@@ -36,8 +36,8 @@ func (s *scriptedNATS) PublishMsgAsync(*nats.Msg, ...jetstream.PublishOpt) (jets
 	return r, nil
 }
 
-// If NATS stores a copy after it has rejected an earlier one, the checkpoint has to cover that copy. Otherwise the next
-// attempt would resume after it, and skip the rejected one.
+// If NATS rejects one message of a batch but stores a later one, the checkpoint's end sequence must include the later
+// one. Otherwise the next attempt would mistake it for newer progress, resume after it, and skip the rejected message.
 func TestNATSGapInBatch(t *testing.T) {
 	t.Parallel()
 	var (

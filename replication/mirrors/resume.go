@@ -36,7 +36,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 	case truncated || (found.blank() && !s.own):
 		s.last = checkpoint{}
 	case s.last.ends != nil && found.empty && !shorter(s.last.ends, found.ends):
-		found.last = nil // Kafka's group offset may date from before the topic was refilled
+		found.last = nil // use the checkpoint: the position stored in Kafka may predate a refill of the topic
 	}
 	if found.numbered && s.last.ends != nil {
 		// Resume after the last sequence number known to be mirrored. Later ones may have been mirrored messages or
@@ -89,7 +89,8 @@ select case
 from leat.mirrors m
 where m.name = $1`
 
-// locate returns a position within an epoch, clamped to where a restore ended that epoch.
+// locate checks a saved position against database restores. If a restore has ended the position's epoch, it clamps the
+// position to the end of the data that survived.
 func (w *worker) locate(ctx context.Context, epoch eventstore.Position, place int64) (next int64, err error) {
 	err = w.Pool.QueryRow(ctx, locateSQL, w.Name, epoch, place).Scan(&next)
 	return next, err

@@ -21,7 +21,7 @@ type Address struct {
 	Name      string
 }
 
-// message is a copy for a target.
+// message is a stream message or log event, prepared for writing to a mirror's target.
 type message struct {
 	position  eventstore.StreamPosition // for an event, the offset is its position in the log
 	key       string
@@ -40,7 +40,8 @@ type target interface {
 	tail(ctx context.Context) (tail, error)
 	// ends returns a cheap upper bound of the end offsets that tail would report.
 	ends(ctx context.Context) ([]int64, error)
-	// write stores messages in order after ends, and advances ends. Without an error, it has stored at least one.
+	// write appends messages in order at the given end offsets, one per partition, and advances those offsets in place.
+	// If it returns no error, it has stored at least one message.
 	write(ctx context.Context, messages []message, ends []int64) (n int, err error)
 	close()
 }

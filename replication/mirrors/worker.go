@@ -33,7 +33,7 @@ type worker struct {
 	limit int // bytes per batch; it shrinks to what the target accepts
 
 	at      checkpoint
-	saved   int64 // leat.mirrors.next, as last read or written
+	saved   int64 // the checkpoint's next position, as last read from or written to leat.mirrors
 	failure string
 }
 

@@ -27,8 +27,8 @@ type Inbox struct {
 	consumer string
 }
 
-// New returns an inbox. Each handler of the same messages needs its own consumer name. Consumers may share
-// the table, which may have a schema; "" is leat_inbox.
+// New returns an inbox. Handlers that each process the same messages need different consumer names, but may share a
+// table. The table name may be schema-qualified, and defaults to leat_inbox.
 func New(consumer, table string) (*Inbox, error) {
 	if consumer == "" {
 		return nil, errors.New("new inbox: the consumer has no name")
@@ -56,9 +56,10 @@ func (b *Inbox) Create(ctx context.Context, db DB) error {
 	return nil
 }
 
-// Once calls effect in a transaction and commits it, unless the id was processed before. It reports whether
-// the effect was committed now. An error rolls back. The id is a business key, or the OriginMessageID of the
-// message, with which a republished message counts as processed, as in the other inboxes.
+// Once runs the effect callback in a transaction and commits it, unless the id was processed before. It reports whether
+// this call committed the effect. An error rolls the transaction back. The id is a business key or the message's
+// OriginMessageID. With the latter, a republished message counts as already processed, as it does in the inboxes of
+// Leat's other clients.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) (err error) {
 		if first, err = b.Enter(ctx, tx, id); err != nil || !first {

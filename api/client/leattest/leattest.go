@@ -50,7 +50,7 @@ func New(t testing.TB, configurationFile string) *Broker {
 		configuration, err = os.ReadFile(configurationFile)
 		b.check(err)
 	}
-	// The test's own context ends before its cleanups, which may still need the broker.
+	// Detach from the test's context, which is cancelled before the cleanups run. They may still need the broker.
 	ctx, end := context.WithCancel(context.WithoutCancel(t.Context()))
 	t.Cleanup(end)
 	l, err := borrow(ctx, configuration)
@@ -173,7 +173,8 @@ func StreamMessage(t testing.TB, payload any) client.Message {
 	return client.Message{StreamMessage: api.StreamMessage{MessageID: id, OriginMessageID: id, Content: content(t, payload), PublishedAt: time.Now()}}
 }
 
-// lastID keeps the ids distinct, because an inbox would take equal ones for redeliveries.
+// lastID is the counter that gives each fake message a unique id. A handler that deduplicates with an inbox would treat
+// a repeated id as a redelivery.
 var lastID atomic.Int64
 
 func nextID() domain.MessageID { return domain.MessageID(lastID.Add(1)) }
@@ -196,7 +197,8 @@ func encode(t testing.TB, payload any) api.Message {
 	return m
 }
 
-// command and result are the JSON of the sandbox's actions.
+// command and result are the JSON request and response bodies of the control API of leat sandbox, the process that runs
+// the test brokers.
 type (
 	command struct {
 		Channel   string           `json:"channel"`

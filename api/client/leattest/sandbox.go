@@ -32,7 +32,7 @@ var ownSandbox = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w. %s", err, advice)
 	}
-	var log bytes.Buffer // go test would wait for a process that has inherited its output
+	var log bytes.Buffer // capture stderr: go test would wait for a child that inherited its output
 	cmd := exec.CommandContext(context.Background(), program, "sandbox", "--attached")
 	cmd.Dir, cmd.Stderr = os.TempDir(), &log
 	if _, err := cmd.StdinPipe(); err != nil {

@@ -1,5 +1,6 @@
-// Package pgtx publishes and cancels inside a transaction of the application, so that this commits or rolls back with the
-// application's data. The transaction has to be in the broker's database, with the role leat_publisher, or leat_operator to cancel.
+// Package pgtx publishes and cancels messages inside the application's own PostgreSQL transaction, so that these
+// actions commit or roll back with the application's data. The transaction must run in the broker's database, with the
+// role leat_publisher to publish, or leat_operator to cancel.
 package pgtx
 
 import (
@@ -20,10 +21,11 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Publish stores a message in a transaction of pgx, and returns its id. A message without a CausedBy gets the causes that
-// leat.Publish would give it with ctx; the client makes no request.
+// Publish stores a message as part of a pgx transaction, and returns its id. The client makes no request: it only
+// supplies the default causes from ctx for a message without CausedBy, as it does for its own publishes.
 //
-// If the broker refuses the message, the error is the driver's, with one of Leat's SQLSTATEs, and the transaction is aborted.
+// If the broker rejects the message, Publish returns the driver's error, with one of Leat's SQLSTATEs, and the
+// transaction is aborted.
 func Publish(ctx context.Context, leat *client.Client, tx pgx.Tx, channel string, message api.Message) (domain.MessageID, error) {
 	return publish(channel, message, leat.Causes(ctx), func(args ...any) pgx.Row { return tx.QueryRow(ctx, publishSQL, args...) })
 }

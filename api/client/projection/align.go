@@ -59,8 +59,8 @@ func (r *runner) watch(ctx context.Context) error {
 	}
 }
 
-// align has the broker check the stored offsets, and whether these messages follow them. It returns the rows that were checked,
-// or nil if the messages have to be discarded.
+// align asks the broker to verify the offsets stored in the read model, and that firsts, the next message of each
+// partition, continues from them. It returns the verified offset rows, or nil if the messages must be discarded.
 func (r *runner) align(running, working context.Context, firsts map[int]client.Message) (stored rows, err error) {
 	var request domain.AlignRequest
 	for partition, m := range firsts {

@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// rows maps each partition n to its last applied message. The key -1-n holds the broker's record of its last check of
-// that partition.
+// rows holds a replication point's rows of the offsets table. Key n has the last applied message of partition n. The
+// negative key -1-n has a bookkeeping row, which records the broker's last check of that partition's stored offset.
 type rows map[int]domain.StoredOffset
 
 // held holds a replication point's rows of the offsets table, and says which of them the transaction has locked.
@@ -81,7 +81,8 @@ func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (held, error
 	return h, nil
 }
 
-// save writes the locked rows, unless their transaction was rolled back.
+// save writes the new offsets to the locked rows of the offsets table, unless the transaction that locked them was
+// rolled back.
 func (c offsets) save(ctx context.Context, tx pgx.Tx, h held) error {
 	if len(h.locked) == 0 {
 		return nil

@@ -45,16 +45,19 @@ type Config struct {
 // Handler applies a message to the read model. It must not end the transaction, or have effects outside it.
 type Handler func(ctx context.Context, tx pgx.Tx, m client.Message) error
 
-// ErrOffsetMismatch reports that the stream cannot continue the read model: for example, the stream was recreated, or
-// retention has removed a message that the read model lacks. The text of the returned error says what to do.
+// ErrOffsetMismatch reports that the read model cannot resume from its stored offset: for example, the stream was
+// recreated, or retention has removed a message that was not applied yet. The text of the returned error says what to
+// do.
 var ErrOffsetMismatch = errors.New("the stream has other messages than those that were applied")
 
-// Run applies the messages of a point, except erased ones. A message that fails is tried alone, as the failure policy
-// of the point says. While the database is unavailable or locked, Run waits, which counts no attempts. If the
-// read model is restored from a backup, the messages that it has lost come again.
+// Run reads a stream from a replication point and applies its messages to the read model, skipping erased ones. A
+// message that fails is retried on its own, according to the point's failure policy. While the database is unavailable
+// or locked, Run waits without using up attempts. If the read model is restored from a backup, the messages that it
+// lost are redelivered.
 //
-// It returns nil when the context has ended or handle returned client.ErrStop, and the error of handle if the point
-// stops. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and a failure to create the table.
+// Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
+// stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and a failure to create the
+// offsets table.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
@@ -122,8 +125,9 @@ func (r *runner) fail(err error) {
 	r.stop()
 }
 
-// handleBatch applies a batch, in one transaction for each connection on which its messages arrived. The working
-// context outlasts the running context by the shutdown grace period.
+// handleBatch applies a batch to the read model. Messages that arrived on different broker connections get separate
+// transactions. Of the two contexts, running ends when shutdown begins, and working ends after the shutdown grace
+// period.
 func (r *runner) handleBatch(running, working context.Context, batch []client.Message) error {
 	r.stopping = false
 	for batch = slices.DeleteFunc(slices.Clone(batch), erased); len(batch) > 0; {

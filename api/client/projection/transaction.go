@@ -44,8 +44,8 @@ func stateOf(err error) string {
 	return ""
 }
 
-// persist runs a transaction that locks these offset rows, and retries it after each outage until the running context
-// ends.
+// persist runs work in a transaction, and retries it after each outage until the projector stops. rows identifies the
+// rows of the offsets table that the transaction locks.
 func (r *runner) persist(running, working context.Context, rows []int, work func(pgx.Tx) error) error {
 	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
 	for pause, idle := time.Duration(0), frozenAfter; ; {
@@ -106,7 +106,7 @@ func (r *runner) evict(ctx context.Context, rows []int, idle time.Duration) (end
 
 var errEnded = errors.New("the handler ended the transaction of its batch; use a savepoint instead")
 
-// handlerTx keeps a handler from ending the transaction, which also has the other messages of the batch.
+// handlerTx stops a handler from committing or rolling back the transaction, which all messages of the batch share.
 type handlerTx struct {
 	pgx.Tx
 

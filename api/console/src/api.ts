@@ -111,7 +111,7 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   try {
     problem = JSON.parse(text)
   } catch {
-    // The response may come from a proxy.
+    // The body is not JSON, perhaps because it came from a proxy. Fall back to a generic error.
   }
   throw new Refusal(
     response.status,

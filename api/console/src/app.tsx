@@ -73,7 +73,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
   const menuPath = path.startsWith('/messages/') ? '/find' : path
   const nav = useRef<HTMLElement>(null)
   useEffect(() => {
-    // On a narrow window, the menu scrolls.
+    // Scroll the current menu item into view, because the menu overflows in a narrow window.
     const here = nav.current?.querySelector<HTMLElement>('[aria-current]')
     nav.current?.scrollTo({ left: (here?.offsetLeft ?? 0) - 40 })
   }, [path])

@@ -44,7 +44,7 @@ export function membersOf(text: string): { key?: string; value: string }[] {
 export function parse(text: string): unknown {
   const field = /[{,]\s*"(?:payload|headers)"\s*:\s*/g
   const raw: RawJSON[] = []
-  let outline = '' // the text with each payload or headers value replaced by its index in raw
+  let outline = '' // the JSON, with payloads and headers replaced by indexes into the array above
   let end = 0
   while (field.test(text)) {
     const start = field.lastIndex

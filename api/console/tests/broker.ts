@@ -148,7 +148,8 @@ function hurry(speed: number) {
     const headers = new Headers(init?.headers)
     const age = /max-age=(\d+)/.exec(headers.get('Cache-Control') ?? '')?.[1]
     if (age) {
-      // Omit max-stale: it lets the broker cache a slow response for 50 times its duration, which outlasts an expect.
+      // Omit max-stale. It lets the broker cache a response for 50 times as long as it took to compute, which can
+      // exceed the timeout of an assertion.
       headers.set('Cache-Control', `max-age=${Math.floor(Number(age) / speed)}`)
     }
     return plain(input, { ...init, headers })
@@ -267,7 +268,7 @@ function barriersOf(page: Page): Promise<string[]> {
   return page.evaluate(async () => {
     const { violations } = await (window as unknown as { axe: typeof axe }).axe.run({
       runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'],
-      resultTypes: ['violations'], // describing the elements that pass takes most of the time
+      resultTypes: ['violations'], // faster: axe otherwise spends most of its time describing elements that pass
     })
     return violations.flatMap((v) => v.nodes.map((n) => `${v.id}: ${n.html}\n${n.failureSummary}`))
   })

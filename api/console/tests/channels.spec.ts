@@ -54,7 +54,8 @@ test('a name may have any characters', async ({ page, broker }) => {
 })
 
 test('a graph of 1,500 channels is explored by search and neighbourhood', async ({ page, own: broker }) => {
-  // A hub feeds 15 regions, and each of them 100 queues. The queues are copies of the first, which is quick.
+  // One exchange feeds 15 regional exchanges, each of which feeds 100 queues. For speed, the queues are cloned from the
+  // first one in SQL.
   const exchange = { kind: 'exchange', type: 'fanout' }
   const regions = Array.from({ length: 15 }, (_, n) => `region.${n}`)
   await broker.api('POST', '/v1/config/apply', {

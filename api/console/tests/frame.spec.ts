@@ -29,11 +29,11 @@ test('on a slow link, a page is busy until all its parts have loaded', async ({ 
   await page.goto('/')
   await shows('.chart canvas') // the status loads first, then the statistics, and an effect draws them
   await page.goto('/channels/slow.orders')
-  await shows('.chart canvas') // the code of a tab loads after the channel
+  await shows('.chart canvas') // a tab's JavaScript is lazy-loaded after the channel has been fetched
   await page.getByLabel('Views of slow.orders').getByRole('link', { name: 'Messages' }).click()
   await shows(`a[href="/messages/${order}"]`)
   await page.getByRole('link', { name: String(order), exact: true }).click()
-  await shows('[aria-label=Flow] .node') // a flow has no placeholder while it loads
+  await shows('[aria-label=Flow] .node') // the message flow graph shows no loading placeholder
   await page.goBack()
   expect(await page.title()).toBe('slow.orders · Leat')
   await page.goto('/find?text=slow+order')

@@ -73,7 +73,8 @@ test('on a phone, the overview shows what is stuck, and leads there', async ({ p
   await page.setViewportSize(phone)
   await page.goto(broker.url)
   const alert = (name: string) => page.getByRole('region', { name, exact: true }).getByRole('listitem')
-  // Each channel has one row, however many alerts name it. A queue without consumers is worse than a dead letter.
+  // Each channel has one row, however many alerts name it. Rows are sorted by severity, so the queue without consumers
+  // comes before the one with a dead letter.
   const troubled = page.getByRole('region', { name: 'Needs attention' }).locator('tbody tr')
   await expect(troubled).toHaveCount(2)
   await expect(troubled.first().getByRole('cell')).toHaveText([

@@ -117,7 +117,8 @@ test('a message is published by hand, and the lines beside it publish the same',
   const { dedupId } = (await broker.api('GET', `/v1/messages/${messages[3].messageId}/history`)).events[0].data
   expect(dedupId).toBe(`${nasty}SQL`)
 
-  // A payload that the clients would encode in the same way is written as a value of their language.
+  // Snippets show a JSON payload as a native literal, such as a Python dict, if the client would encode that literal to
+  // the same bytes.
   await publish.getByLabel('Payload').fill('{"paid":true,"note":null,"lines":[1.5,"true, a:b"]}')
   await publish.getByLabel('Dedup ID').fill('as a value')
   const printed = await run(broker, publish, 'Python')

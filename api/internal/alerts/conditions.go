@@ -210,7 +210,8 @@ func stoppedReaders(s *State) (found []finding) {
 	return found
 }
 
-// held returns a condition that reports the open transaction found by a check of leat doctor.
+// held returns an alert condition that fires when the named "leat doctor" check finds a transaction that has been open
+// for too long.
 func held(check string) func(*State) []finding {
 	return func(s *State) []finding {
 		for _, fault := range s.Status.Held(vacuumHeld, logHeld) {

@@ -54,7 +54,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	return &s, cmp.Or(errs[:]...)
 }
 
-// messages formats a message count from Queues, followed by a noun.
+// messages formats a queue's message count with a noun. It prefixes "at least" if the queues were only partly counted.
 func (s *State) messages(n int64, noun string) string {
 	if s.Partial {
 		return "at least " + many(n, noun)

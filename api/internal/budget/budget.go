@@ -18,10 +18,10 @@ import (
 const (
 	Default = 96 << 20  // default pool size
 	Small   = 256 << 10 // a client holding at most this many bytes may use the reserve of a full pool
-	Message = 512       // charge for the structures of a message, in addition to its bytes
+	Message = 512       // memory overhead counted per message, on top of its own size
 )
 
-// ErrExhausted is the error of a charge that does not fit.
+// ErrExhausted is returned when the memory budget has no room for the requested bytes.
 var ErrExhausted = &eventstore.Error{
 	Code: eventstore.Overloaded, Index: -1, RetryAfter: time.Second,
 	Message: "The broker's input budget is exhausted. Nothing of this request was stored; try again.",
@@ -41,11 +41,12 @@ func New(size int64) *Pool {
 	return &Pool{size: size}
 }
 
-// Used returns the sum of all charges.
+// Used returns the number of bytes currently reserved in the pool.
 func (p *Pool) Used() int64 { return p.used.Load() }
 
-// Share returns the most memory that one account is charged, however much it takes, so that any valid request fits an
-// idle broker. A caller whose input has no other limit must reject input beyond this size.
+// Share returns the cap on how much of one account's memory counts against the pool. The cap lets any valid request fit
+// on an idle broker. Because usage beyond it is not counted, a caller whose input has no other limit must reject input
+// larger than this.
 func (p *Pool) Share() int64 { return p.size / 2 }
 
 // Account returns an empty account.

@@ -4,8 +4,8 @@ import (
 	"io"
 )
 
-// ReadAll reads r to its end, and charges the buffer before it grows. size is the announced length, or -1. The caller
-// limits both.
+// ReadAll reads r to its end, reserving memory from the budget before each allocation. size is the expected length, or
+// -1 if unknown. The caller must limit both size and the actual length of r.
 func (a *Account) ReadAll(r io.Reader, size int64) ([]byte, error) {
 	if size < 0 {
 		size = 511
@@ -18,7 +18,7 @@ func (a *Account) ReadAll(r io.Reader, size int64) ([]byte, error) {
 		n, err := r.Read(data[len(data):cap(data)])
 		data = data[:len(data)+n]
 		switch {
-		case err == io.EOF: // a wrapped EOF is a truncated input
+		case err == io.EOF: // not errors.Is: a wrapped EOF means that the input was truncated
 			return data, nil
 		case err != nil:
 			return nil, err

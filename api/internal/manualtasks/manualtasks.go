@@ -1,5 +1,5 @@
-// Package manualtasks lets the tests of the api folder set eventstore.Tasks.Manual for a broker of server.Run, without a
-// setting that users would see.
+// Package manualtasks lets tests under api/ trigger the periodic tasks of a broker themselves. It passes
+// eventstore.Tasks.Manual to server.Run through the context, so that no user-visible setting is needed.
 package manualtasks
 
 import (
@@ -7,12 +7,14 @@ import (
 	"time"
 )
 
-// Receiver takes over each periodic task of a broker, which then no longer schedules it.
+// Receiver is a callback that is given each of a broker's periodic tasks to run manually. The broker then does not
+// schedule them.
 type Receiver = func(name string, run func(context.Context) (pause time.Duration, err error))
 
 type key struct{}
 
-// With returns a context for server.Run that hands the broker's tasks to receive.
+// With returns a context that makes server.Run pass the broker's periodic tasks to the given Receiver instead of
+// scheduling them.
 func With(ctx context.Context, receive Receiver) context.Context {
 	return context.WithValue(ctx, key{}, receive)
 }

@@ -58,8 +58,8 @@ func (o Origins) Match(origin string) bool {
 func (o Origins) Allow(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {
-		// Non-browser clients send no Origin. Browsers omit it too where the page cannot read the response, but the
-		// request alone can take over a replication point.
+		// Non-browser clients send no Origin, but browsers also omit it when the page cannot read the response. Such a
+		// request could still take over a replication point, so use Sec-Fetch-Site to reject cross-origin ones.
 		return slices.Contains([]string{"", "none", "same-origin"}, r.Header.Get("Sec-Fetch-Site"))
 	}
 	u, err := url.Parse(origin)

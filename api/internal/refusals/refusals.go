@@ -29,7 +29,7 @@ type Log struct {
 	refused, unable, failed budget
 }
 
-// New makes a log.
+// New returns a Log that writes error responses to logger.
 func New(logger *slog.Logger) *Log {
 	return &Log{
 		logger:  logger,
@@ -39,8 +39,8 @@ func New(logger *slog.Logger) *Log {
 	}
 }
 
-// Problem makes a problem from an error, and logs it. id is the id of the request, and who describes
-// the client. The duration comes from api.ProblemOf.
+// Problem converts an error to an api.Problem, and logs it with the request id and the attributes that identify the
+// client. It also returns how long the client should wait before retrying, or 0 if unknown.
 func (l *Log) Problem(err error, path, id string, who ...slog.Attr) (*api.Problem, time.Duration) {
 	p, retryAfter := api.ProblemOf(err)
 	p.Instance, p.RequestID = path, id
@@ -48,7 +48,7 @@ func (l *Log) Problem(err error, path, id string, who ...slog.Attr) (*api.Proble
 	case api.CloseGoingAway:
 	case api.CloseNotReady:
 		l.unable.log(p, append(who, slog.Any("error", withCause(err))))
-	case api.CloseInternal: // limited separately, so that an outage cannot hide a bug
+	case api.CloseInternal: // has its own log rate limit, so that an outage cannot hide a bug
 		l.failed.log(p, append(who, slog.Any("error", withCause(err))))
 	default:
 		l.refused.log(p, who)
@@ -71,7 +71,7 @@ func withCause(err error) error {
 	return err
 }
 
-// budget limits the number of lines of one kind.
+// budget rate-limits one category of log lines.
 type budget struct {
 	logger  *slog.Logger
 	level   slog.Level
@@ -93,7 +93,7 @@ func (b *budget) log(p *api.Problem, more []slog.Attr) {
 	b.logger.LogAttrs(context.Background(), level, b.message, append(attrs, more...)...)
 }
 
-// take counts a line, and reports whether the window has room for it.
+// take counts a log line, and reports whether it is within the rate limit of the current time window.
 func (b *budget) take() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -9,9 +9,9 @@ import (
 	"leat/eventstore"
 )
 
-// widening lists the restrictive settings of a configuration, each with the effect of leaving it blank. * matches any
-// name or list item. A blank value is usually a mistake: a pattern that begins with #, which YAML reads as a comment,
-// or an unset template variable. An explicit null is accepted.
+// widening lists the configuration settings that lift a restriction if left blank, each with that consequence. In a
+// path, * matches any name or list item. Such blanks are rejected because they are usually mistakes: a pattern that
+// begins with #, which YAML reads as a comment, or an unset template variable. An explicit null is accepted.
 var widening = []struct {
 	path    []string
 	meaning string
@@ -84,7 +84,8 @@ func blanks(root *yaml.Node) (faults []eventstore.Error) {
 	return faults
 }
 
-// visit calls do for the members at a path. names is the path from the root to n.
+// visit runs the callback for each YAML mapping entry under n that matches path, where * is a wildcard. The names
+// parameter holds the keys leading from the root to n.
 func (t *translation) visit(n *yaml.Node, path, names []string, do func(names []string, parent []member, m member)) {
 	n = resolved(n)
 	if n.Kind == yaml.SequenceNode && path[0] == "*" && len(path) > 1 {

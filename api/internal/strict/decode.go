@@ -45,13 +45,14 @@ func Decode(data []byte, v any) error {
 	return err
 }
 
-// DecodeMessage is Decode for a message, which has no enum fields, and no list except its causes.
+// DecodeMessage strictly decodes one message from JSON. It skips Decode's enum normalization and list limits, because a
+// message has no enum fields, and no list except its causes.
 func DecodeMessage(data []byte, v any) error {
 	_, err := decode(data, v, options)
 	return err
 }
 
-// decode also returns the JSON pointer of an error.
+// decode unmarshals a JSON object into v. On failure, it also returns the location of the error as a JSON pointer.
 func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err error) {
 	data = literal.Text(data)
 	if !utf8.Valid(data) {
@@ -84,7 +85,8 @@ func notNull[T any](from *jsontext.Decoder, _ *T) error {
 	return errors.ErrUnsupported // makes the library fall back to its default decoding
 }
 
-// messageID limits the length of id lists even where items are not otherwise counted, as in a message.
+// messageID is an unmarshal hook for message ids. It limits the length of id lists even where other list limits are
+// off, as when decoding a single message.
 func messageID(from *jsontext.Decoder, into *eventstore.MessageID) error {
 	if _, n := from.StackIndex(from.StackDepth()); n >= maxItems {
 		return errTooManyItems
@@ -95,5 +97,6 @@ func messageID(from *jsontext.Decoder, into *eventstore.MessageID) error {
 // Valid reports whether data is valid JSON; see wire.Valid.
 func Valid(data []byte) bool { return wire.Valid(data) }
 
-// Any is wire.Any.
+// Any holds the lenient options for JSON that is passed through unchanged: they allow duplicate names and invalid
+// UTF-8.
 var Any = wire.Any

@@ -16,7 +16,7 @@ import (
 	"leat/eventstore/literal"
 )
 
-// fault makes an error. The pointer gives it the path of the field, and the index in a list.
+// fault builds a validation error, deriving its field path and list index from the JSON pointer.
 func fault(code eventstore.Code, at jsontext.Pointer, message string) *eventstore.Error {
 	e := &eventstore.Error{Code: code, Index: -1, Message: message}
 	var names []string

@@ -39,7 +39,8 @@ func countItems(from *jsontext.Decoder, _ any) error {
 	return errors.ErrUnsupported
 }
 
-// countValues returns a countItems for one request, which also limits the sum of its lists.
+// countValues returns an unmarshal hook for one request. It limits both the length of each list and the total number of
+// values in the request.
 func countValues() func(*jsontext.Decoder, any) error {
 	values := 0
 	return func(from *jsontext.Decoder, into any) error {
@@ -62,8 +63,9 @@ func Cost(data []byte) int64 { return 32 * int64(commas(data)) }
 
 func commas(data []byte) int { return bytes.Count(data, []byte{','}) }
 
-// DecodeMessages reads {"messages":[...]} and calls each for one message at a time, so that the caller can stop it
-// early. The pointer is valid during the call only. versions gets the member expectedVersions.
+// DecodeMessages decodes {"messages":[...]} and passes one message at a time to the callback, which can stop it early
+// by returning an error. The message pointer is valid only during the callback. The request's expectedVersions field is
+// stored in *versions.
 func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*T) error) error {
 	var request struct {
 		Messages         streamed[T]                `json:"messages"`
@@ -100,7 +102,7 @@ func (s *streamed[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
 	})
 }
 
-// eachItem reads an array. read consumes one item.
+// eachItem iterates over a JSON array. The callback must consume one item from the decoder per call.
 func eachItem(from *jsontext.Decoder, read func() error) error {
 	_, err := from.ReadToken()
 	for err == nil && from.PeekKind() != jsontext.KindEndArray {

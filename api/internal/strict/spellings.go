@@ -16,14 +16,16 @@ import (
 	"leat/eventstore/spec"
 )
 
-// spellings are the alternative notations that all input may use. Otherwise, JSON types are strict.
+// spellings are the JSON unmarshalers for the alternative notations that all input may use, such as a byte size written
+// as a string. Otherwise, JSON types are strict.
 var spellings = json.JoinUnmarshalers(
 	spelled(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) }),
 	spelled(`"`, "bytes", literal.Size),
 	spelled("tf", "paused", reason),
 )
 
-// fileSpellings apply to files, where the field decides the type of a scalar, not its quotes.
+// fileSpellings are lenient unmarshalers for configuration files. They convert a scalar to the type of its field,
+// whether or not it is quoted.
 var fileSpellings = json.JoinUnmarshalers(
 	spelled(`"0`, "", whole[int64]),
 	spelled(`"0`, "", whole[int]),
@@ -75,7 +77,7 @@ func atField(from *jsontext.Decoder, name string) bool {
 	return kind == jsontext.KindBeginObject && n%2 == 1 && from.StackPointer().LastToken() == name
 }
 
-// namedList reads a map of structs from a list whose items have their key in the field name.
+// namedList decodes a JSON array of objects into a map of structs, keyed by each object's "name" field.
 func namedList(from *jsontext.Decoder, into any) error {
 	byName := reflect.ValueOf(into).Elem()
 	if byName.Kind() != reflect.Map || !isSection(byName.Type()) || from.PeekKind() != jsontext.KindBeginArray {

@@ -126,7 +126,8 @@ func FuzzDecode(f *testing.F) {
 			}
 			t.Fatalf("encoding/json refuses %q: %v", data, err)
 		}
-		// encoding/json makes null a nil list and keeps a null raw value.
+		// The decoders must also agree on null: encoding/json decodes it as nil for a slice, but keeps it in a
+		// json.RawMessage.
 		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("%q: got %+v, want %+v", data, got, want)
 		}

@@ -22,11 +22,12 @@ const (
 	mostLevels = 100 // nesting depth
 	mostSteps  = 2_000_000
 	mostText   = 16 << 20 // size as JSON in bytes, with aliases expanded
-	mostMarks  = 300_000  // maximum punctuation characters that can begin a YAML value or comment
+	mostMarks  = 300_000  // limit on structural characters, such as : and [, which bounds the node count
 	markCost   = 1 << 10  // estimated memory for parsing and planning, per structural character
 )
 
-// marks counts the punctuation that can begin a value or a comment. It bounds the nodes before the parser allocates them.
+// marks counts the punctuation characters that can begin a YAML value or comment. The count bounds the number of nodes
+// that parsing would allocate, so an oversized file can be rejected first.
 func marks(data []byte) (n int) {
 	for i, c := range data {
 		if strings.IndexByte(",:[{?#", c) >= 0 || c == '-' && (i+1 == len(data) || data[i+1] <= ' ' || data[i+1] > '~') {
@@ -50,7 +51,7 @@ func YAMLCost(data []byte) int64 {
 func DecodeYAML[T any](data []byte) (v T, err error) {
 	data = literal.Text(data)
 	defer func() { respell(reflect.ValueOf(&v), "") }()
-	if Valid(data) && commas(data) <= 2*mostMarks { // JSON has some escapes that YAML does not know
+	if Valid(data) && commas(data) <= 2*mostMarks { // try the JSON parser first: YAML does not support all JSON escapes
 		if _, err = decode(data, &v, fileOptions); err == nil || marks(data) > mostMarks {
 			return v, err
 		}
@@ -66,8 +67,9 @@ func DecodeYAML[T any](data []byte) (v T, err error) {
 	return decodeNodes[T](&file)
 }
 
-// fillSections makes a section without entries, such as one whose last entry is commented out, an empty list.
-// An explicit null still means that the section is absent. A file with nothing else may be truncated, and stays empty.
+// fillSections turns each blank top-level section, such as one whose only entry is commented out, into an empty list.
+// An explicit null still means that the section is absent. If all sections are blank, it changes nothing, because the
+// file may have been truncated.
 func fillSections(root *yaml.Node, t reflect.Type) {
 	if !slices.ContainsFunc(root.Content, func(n *yaml.Node) bool { return n.Kind != yaml.ScalarNode }) {
 		return
@@ -204,7 +206,7 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
 	return found
 }
 
-// close ends an object or a list, in place of the last comma.
+// close appends the closing bracket of a JSON object or array, dropping any trailing comma.
 func (t *translation) close(end byte) {
 	if last := len(t.text) - 1; t.text[last] == ',' {
 		t.text = t.text[:last]

@@ -47,14 +47,16 @@ func notYAML(data []byte, err error) error {
 }
 
 var (
-	// reservedStart finds a value such as *.paid or @daily, but no alias such as *usual.
+	// reservedStart matches an unquoted value that starts with a character reserved by YAML, such as *.paid or @daily.
+	// It does not match a valid alias such as *usual.
 	reservedStart = regexp.MustCompile(`(?:^-|[:,\[])\s*([@%]|\*(?:\W|$))`)
-	// commentInBrackets finds a value such as #.paid, which hides the closing bracket.
+	// commentInBrackets matches an unquoted value such as #.paid inside brackets. YAML reads it as a comment, which
+	// swallows the closing bracket.
 	commentInBrackets = regexp.MustCompile(`[:,\[]\s+#[^\s].*[}\]]|[:,\[]\s+#\s*[,}\]]|\[#`)
 )
 
-// likelyCause scans the lines up to last for common mistakes that the parser does not explain, including invisible
-// characters.
+// likelyCause scans the file up to the given line number for common mistakes that the YAML parser does not explain,
+// including invisible characters.
 func likelyCause(data []byte, last int) (cause string) {
 	n := 0
 	for line := range bytes.Lines(data) {

@@ -67,7 +67,8 @@ func Extended(r commands.SettleResult, until time.Time) api.SettleResult {
 // field.
 const NoLease api.Duration = math.MinInt64
 
-// Lease returns 0, which stands for the default, only if the request had no lease.
+// Lease validates the lease duration of a request. It returns 0, meaning the default, if the field was absent, and
+// rejects an explicit value of 0 or less.
 func Lease(given api.Duration) (time.Duration, error) {
 	if given == NoLease {
 		return 0, nil

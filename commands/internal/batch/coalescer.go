@@ -154,7 +154,7 @@ func (c *Coalescer[J]) handOver() {
 	}
 }
 
-// runBatch runs a batch, and tells the gatherer how long it took.
+// runBatch runs a batch, and records its size and duration, which determine how long the next batch waits for callers.
 func (c *Coalescer[J]) runBatch(batch []*call[J]) {
 	start := time.Now()
 	c.do(batch)
@@ -247,8 +247,8 @@ const (
 	MaxBytes = 8 << 20
 )
 
-// Separable reports whether one of several requests may be the cause of an error. The
-// server refused the statement, so it changed nothing.
+// Separable reports whether a failed batch is worth retrying one request at a time. That is so if PostgreSQL rejected
+// the statement, which therefore changed nothing, and a single request may be the cause.
 func Separable(err error) bool {
 	_, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && !eventstore.Unreachable(err) && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) &&

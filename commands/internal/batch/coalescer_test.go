@@ -21,7 +21,7 @@ type batches struct {
 	ran      [][]number
 	flying   int
 	most     int
-	minItems int // items that a second batch needs
+	minItems int // queued items needed to start a second, concurrent batch
 	fail     func([]number) error
 }
 
@@ -127,7 +127,8 @@ func TestCoalescerInseparableErrorFailsAll(t *testing.T) {
 	})
 }
 
-// A lone caller without a deadline runs its batch itself, and so gets its result.
+// A lone caller without a deadline runs the batch on its own goroutine, so it gets the result even if its context is
+// cancelled meanwhile.
 func TestCoalescerLoneCaller(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -9,7 +9,7 @@ const (
 	gatherShare = 4 // wait up to 1/4 of the last batch's duration
 	mergeShare  = 2 // when merging two groups of callers, wait up to 1/2 of the last batch's duration
 	maxGather   = 2 * time.Millisecond
-	mergePause  = 32 // Merge calls to ignore after a wait for two groups of callers has timed out
+	mergePause  = 32 // number of Merge calls to ignore after an attempt to merge has timed out
 )
 
 // Gatherer keeps callers that send requests in a loop together in one batch. Callers that get their responses together

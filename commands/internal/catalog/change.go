@@ -53,7 +53,8 @@ const lockTopologySQL = `-- commands.lockTopology
 select leat_core.lock_topology()
 from set_config('lock_timeout', '10s', true)`
 
-// Together runs f in one transaction that holds the topology lock. After InTx, that is a savepoint.
+// Together runs f in one transaction that holds the topology lock. If d is already bound to a transaction (see InTx),
+// it uses a savepoint in that one.
 func Together(ctx context.Context, d Declarations, f func(tx pgx.Tx, d Declarations) error) error {
 	leave, err := d.host.Enter()
 	if err != nil {
@@ -127,7 +128,8 @@ func (d Declarations) Change(ctx context.Context, actor string, changes ...Chang
 	return d.change(ctx, &check.Faults{}, actor, changes...)
 }
 
-// change is like Change, for a caller that may already have collected validation errors.
+// change validates the changes, and applies them in order in one transaction. f holds any validation errors that the
+// caller has already collected.
 func (d Declarations) change(ctx context.Context, f *check.Faults, actor string, changes ...Change) ([]Changed, error) {
 	f.Label("actor", actor)
 	requests := make([]request, len(changes))

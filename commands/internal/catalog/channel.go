@@ -56,8 +56,8 @@ type ChannelSpec struct {
 	Durable *eventstore.DurableStream // used only when the stream is created
 }
 
-// channelColumns are the columns that channelFields reads. The last one finds a dead-letter channel
-// that the same command has declared, which policy.SelectList cannot see.
+// channelColumns is the SELECT list that channelFields scans. The last column looks up the dead-letter channel's name
+// again, because policy.SelectList cannot see a channel that was declared by the same statement.
 const channelColumns = `c.id, c.name, c.kind,
     case when c.kind = 'queue' then c.mode else '' end, case when c.kind = 'exchange' then c.mode else '' end,
     ` + policy.SelectList + `,
@@ -77,7 +77,8 @@ func (d Declarations) DeclareChannel(ctx context.Context, actor string, spec Cha
 // DeclareChannel is a Change that declares a channel, like Declarations.DeclareChannel.
 type DeclareChannel struct{ Spec ChannelSpec }
 
-// encode does not check which settings the channel's kind allows; leat_core.check_policy does.
+// encode validates the declaration, and converts it to a request for the database. Whether the channel's kind allows
+// each setting is checked later, by leat_core.check_policy.
 func (c DeclareChannel) encode(f *check.Faults) request {
 	spec := c.Spec
 	spec.Kind = cmp.Or(spec.Kind, Queue)

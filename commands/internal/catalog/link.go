@@ -9,8 +9,8 @@ import (
 	"leat/eventstore"
 )
 
-// Match types of links. The type of an exchange fixes the match type of its links, but for MatchUnmatched: Direct means
-// MatchExact, and Fanout means MatchAll.
+// Match types of links. An exchange's type determines the match type of its links: for example, Direct requires
+// MatchExact, and Fanout requires MatchAll. The exception is MatchUnmatched, which any exchange may use.
 const (
 	MatchAll       = "all"       // matches every message
 	MatchExact     = "exact"     // matches one routing key, byte for byte
@@ -48,7 +48,7 @@ type Link struct {
 type LinkSpec struct {
 	Source     string
 	Target     string
-	Match      Match   // by default, Type follows from the exchange, Headers or Pattern, and Mode is AllHeaders
+	Match      Match   // defaults: Type is inferred from the exchange, Headers or Pattern; Mode is AllHeaders
 	RewriteKey *string // routing key of the copies; nil keeps the message's key
 	Enabled    *bool   // default true
 }
@@ -60,7 +60,7 @@ type LinkPatch struct {
 	Enabled    *bool
 }
 
-// linkColumns are the columns of a link l that linkFields reads.
+// linkColumns is the SELECT list for a link row aliased as l, in the order in which linkFields scans it.
 const linkColumns = `l.id, leat_core.current_name(l.source_id), leat_core.current_name(l.target_id),
     l.match, l.pattern, l.headers, coalesce(l.header_mode, ''), l.rewrite_key, l.enabled, l.declared_at`
 
@@ -84,8 +84,8 @@ type DeclareLink struct {
 	SourceID, TargetID eventstore.ChannelID
 }
 
-// encode checks that the database can read the values. leat_core.change_link checks the rest,
-// because it knows the exchange.
+// encode converts the declaration to a request for the database, and checks only that the values are well-formed. The
+// remaining checks depend on the source exchange, so leat_core.change_link makes them.
 func (c DeclareLink) encode(f *check.Faults) request {
 	spec := c.Spec
 	f.Name("source", spec.Source)

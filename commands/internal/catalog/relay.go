@@ -17,7 +17,7 @@ type RelaySpec struct {
 	Schema  string        // the table's schema; default: found on the broker's search path, else public
 	Table   string        // watermill_<topic>, unless the publisher uses another name
 	Channel string        // must exist
-	Key     string        // metadata whose value becomes the routing key; default: none
+	Key     string        // name of the Watermill metadata field to use as the routing key; default: none
 	Remove  bool          // delete published rows
 	Every   time.Duration // polling interval; default 1 s
 	Latest  bool          // skip rows that are in the table already

@@ -36,7 +36,7 @@ var rights = []string{RightConfigure, RightPublish, RightConsume, RightRecover, 
 
 // Permission gives rights on all channels whose name matches a pattern.
 type Permission struct {
-	Channels string   `json:"channels"` // words with dots between them, where * is one word and # is any number
+	Channels string   `json:"channels"` // name pattern of dot-separated words: * matches one word, # any number of them
 	Rights   []string `json:"rights"`
 }
 
@@ -46,7 +46,7 @@ type UserSpec struct {
 	Role        string // default RoleApplication
 	Password    string // "": the user has none
 	Permissions []Permission
-	Claims      []string       // such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user
+	Claims      []string       // OIDC claims, such as groups=platform; a token with any of them gets this user's rights
 	Token       *access.Secret // a token to make with the user; nil: none
 }
 

@@ -30,7 +30,8 @@ func AlterAMQP(channel string, attributes json.RawMessage) Change {
 	return request{"op": "alter_amqp", "name": channel, "amqp": attributes}
 }
 
-// RequireVHost is a Change that fails with busy unless a virtual host still has this revision. An undeclared one has 0.
+// RequireVHost is a Change that fails with the error code busy unless a virtual host is still at the given revision. An
+// undeclared virtual host has revision 0.
 type RequireVHost struct {
 	Name     string
 	Revision eventstore.Position

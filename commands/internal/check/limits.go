@@ -26,7 +26,7 @@ const (
 	MaxPriority = 9
 
 	AMQPPriority = 255     // highest priority of a message that comes over AMQP
-	AMQPHeaders  = 1 << 20 // bytes of an AMQP message's headers: a full frame as JSON and in base64
+	AMQPHeaders  = 1 << 20 // bytes of an AMQP message's headers; fits a full frame stored as both JSON and base64
 	MaxPayload   = 64 << 20
 	MaxAhead     = 10 * 365 * 24 * time.Hour // how far ahead a message may be due
 	MaxBehind    = 24 * time.Hour            // how old a deliverAt may be

@@ -9,8 +9,8 @@ import (
 // Destructive commands reject an empty selector. It usually comes from an unset variable, and would select the wrong
 // messages.
 
-// KeySelector returns the routing key that a request selects by key or withoutKey, or nil for any. prefix is the
-// path of both fields.
+// KeySelector validates a request's routingKey and withoutKey fields, and returns the routing key that they select, or
+// nil for any key. prefix is prepended to the field name in errors.
 func (f *Faults) KeySelector(prefix string, key *string, withoutKey, removes bool) *string {
 	switch field := prefix + "routingKey"; {
 	case key == nil && withoutKey:

@@ -20,7 +20,7 @@ import (
 // changing executes the changes of a plan.
 type changing struct {
 	catalog.Declarations
-	db     stmt.Querier // the transaction of Declarations
+	db     stmt.Querier // the transaction in which the embedded Declarations runs
 	actor  string
 	force  bool // delete channels with their messages
 	to     spec.Configuration
@@ -178,7 +178,7 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 		}
 		return InPolicy(err)
 	}
-	// Redeclaring fails if the kind, mode or type differs.
+	// Redeclare the existing channel as a check: this fails if its kind, mode or type differs from the configuration.
 	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err er
 	return c, err
 }
 
-// checkAMQP returns the attributes of a channel with their defaults.
+// checkAMQP validates a channel's AMQP attributes, and returns them with defaults filled in.
 func checkAMQP(name string, s spec.ChannelSpec) (spec.AMQPSpec, error) {
 	a := *s.AMQP
 	a.Durable, a.Arguments, a.PolicyArguments = cmp.Or(a.Durable, new(true)), notNull(a.Arguments), notNull(a.PolicyArguments)
@@ -115,7 +115,7 @@ func Permissions(list []spec.Permission) []catalog.Permission {
 	return permissions
 }
 
-// InPolicy replaces the fields of an error by their paths in the body, such as policy.lease.
+// InPolicy rewrites the policy field names in an error as JSON paths in the request body, such as policy.lease.
 func InPolicy(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok {

@@ -12,8 +12,9 @@ import (
 	"leat/eventstore/spec"
 )
 
-// digestOrder fixes the order of members in the digested JSON, by path. Other members follow alphabetically.
-// Databases hold such digests, so this table never changes, not even for a new field.
+// digestOrder gives, for each JSON path, the order in which object keys are written when a configuration is hashed.
+// Unlisted keys follow alphabetically. Existing databases store these hashes, so this table must never change, not even
+// for a new field.
 var digestOrder = map[string]string{
 	"":            "channels links relays mirrors schedules users",
 	"/channels/*": "kind mode type policy",

@@ -14,7 +14,7 @@ type item struct {
 	Name string `json:"name"`
 }
 
-// Kinds of items.
+// Kinds of objects that a configuration declares.
 const (
 	aChannel  = "channel"
 	aLink     = "link"
@@ -44,7 +44,8 @@ func (d declared) complete(s spec.ChannelSpec) spec.ChannelSpec {
 	return s
 }
 
-// linkName returns the name of a link in plans. Its source may be one that c declares.
+// linkName returns the name by which configuration plans identify a link. The name depends on the type of the source
+// channel, which is looked up in c first, and then among the existing channels.
 func (d declared) linkName(c spec.Configuration, s spec.LinkSpec) string {
 	source, ok := c.Channels[s.Source]
 	if !ok {

@@ -13,7 +13,7 @@ import (
 type applied struct {
 	// Configuration is the configuration in effect. Sections that the file omitted keep their previous content.
 	Configuration spec.Configuration `json:"configuration"`
-	// Unlisted has what earlier configurations have declared and this one does not list.
+	// Unlisted holds the objects that earlier configurations declared but this one omits.
 	Unlisted []item `json:"unlisted,omitempty"`
 	// Files lists the digests of the applied files. The last one is in effect.
 	Files []string `json:"files"`
@@ -182,7 +182,8 @@ func (a applied) owned(d declared) map[item]bool {
 	return owned
 }
 
-// mentions reports whether a configuration says anything about a kind.
+// mentions reports whether a configuration has a section, even an empty one, for a kind of object such as channels or
+// users.
 func mentions(c spec.Configuration, kind string) bool {
 	return kind == aChannel && c.Channels != nil || kind == aLink && c.Links != nil || kind == aVHost && c.VHosts != nil || kind == aPoint && c.Points != nil ||
 		kind == aRelay && c.Relays != nil || kind == aMirror && c.Mirrors != nil || kind == aSchedule && c.Schedules != nil || kind == aUser && c.Users != nil

@@ -225,8 +225,9 @@ func (c *changing) alterAMQP(ctx context.Context, name string, s spec.ChannelSpe
 	return err
 }
 
-// Amend applies the partial configuration that edit derives from the catalog, in one transaction. It counts as a change by
-// hand, not as an applied file. Of the request it uses Reader, Actor and Force.
+// Amend calls edit with the current configuration, and applies the partial configuration that it returns, in one
+// transaction. This counts as a manual change, not as an applied configuration file. Amend uses only the request's
+// Reader, Actor and Force fields.
 func Amend(ctx context.Context, d catalog.Declarations, how Request, edit func(spec.Configuration) (spec.Configuration, error)) error {
 	return catalog.Together(ctx, d, func(tx pgx.Tx, d catalog.Declarations) error {
 		stored, err := how.Reader.CatalogTx(ctx, tx)

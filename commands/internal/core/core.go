@@ -30,7 +30,7 @@ type Env struct {
 	Traces   *telemetry.Traces
 	Metrics  *telemetry.Metrics
 
-	DB       stmt.Querier // for commands that have a Tx form: Pool, or the caller's transaction
+	DB       stmt.Querier // Pool, or the caller's transaction in methods such as AckTx
 	Channels *ChannelCache
 	Workers  *batch.Workers // goroutine pool for batches and dispatchers
 	Alarm    *Alarm

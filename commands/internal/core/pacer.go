@@ -27,5 +27,6 @@ func (p *Pacer) Due(now time.Time) (at time.Time, ok bool) {
 	return at, !now.Before(at)
 }
 
-// BusyBackoff is the backoff between retries of a page that is blocked by another transaction's locks.
+// BusyBackoff is the backoff between retries when one transaction of a bulk operation is blocked by another
+// transaction's locks.
 var BusyBackoff = supervise.Backoff{Min: 20 * time.Millisecond, Max: time.Second}

@@ -43,7 +43,8 @@ func (dl *Deliverer) AckAndPoll(ctx context.Context, receipts []string, req Poll
 	return dl.ackAndPoll(ctx, s, req)
 }
 
-// ackAndPoll tries to ack and claim in one transaction, and falls back to separate commands for whatever is left.
+// ackAndPoll tries to ack messages and lease new ones in a single transaction. Whichever part that leaves undone then
+// runs as a separate command.
 func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollRequest) (PollResult, error) {
 	began := time.Now()
 	tried, err := dl.carry(ctx, s, req, began)
@@ -113,7 +114,8 @@ func (dl *Deliverer) crowded(ch core.Channel) bool {
 	return ch.FIFO && d != nil && d.running && d.large
 }
 
-// attemptOf returns the result of a completed waiter. If its caller has gone, it releases the messages.
+// attemptOf returns the result of a completed ack-and-poll request. If the caller's context has ended, it releases the
+// delivered messages instead of returning them.
 func (d *dispatcher) attemptOf(ctx context.Context, w *waiter) attempt {
 	tried := attempt{deliveries: w.deliveries, err: w.err}
 	if w.ack.committed {
@@ -126,7 +128,8 @@ func (d *dispatcher) attemptOf(ctx context.Context, w *waiter) attempt {
 	return tried
 }
 
-// finishAck returns the result of the acks. It sends them separately if they did not commit with a claim.
+// finishAck returns the result of the acks that came with a poll. If they did not commit in the poll's transaction, it
+// runs them separately.
 func (dl *Deliverer) finishAck(ctx context.Context, s settlement, tried attempt, began time.Time) (SettleResult, error) {
 	if tried.acks != nil {
 		return dl.acked(ctx, tried.acks, began, nil)

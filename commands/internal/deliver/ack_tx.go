@@ -9,7 +9,8 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// AckIn acks in a transaction of the broker's own. The caller calls committed after the commit.
+// AckIn acks messages within tx, a transaction that the broker has opened. The caller must call the returned function
+// after tx commits.
 func (dl *Deliverer) AckIn(ctx context.Context, tx pgx.Tx, req SettleRequest) (result SettleResult, committed func(), err error) {
 	began := time.Now()
 	s, err := dl.prepareSettle(ctx, req)
@@ -22,7 +23,7 @@ func (dl *Deliverer) AckIn(ctx context.Context, tx pgx.Tx, req SettleRequest) (r
 		return result, nil, err
 	}
 	result, err = dl.settled(ctx, s, job.statuses, job.position, outcomeAcked)
-	if err == nil && len(result.Failed) > 0 { // the cached queue may have been deleted
+	if err == nil && len(result.Failed) > 0 { // the cached queue ID may be stale, so look it up again
 		dl.env.Channels.Forget(req.Queue)
 		if now, err := dl.env.Channels.FindQueue(ctx, dl.env.DB, req.Queue); err != nil {
 			return result, nil, err

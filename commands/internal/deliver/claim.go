@@ -18,16 +18,16 @@ import (
 	"leat/eventstore/spec"
 )
 
-// claimJob claims messages for several waiters, in the order of the waiters. All of them
-// want the same routing keys, or all of them take any message.
+// claimJob is a claim: one query that leases messages to several waiting polls, in order. The polls either all filter
+// by the same routing keys, or all accept any message.
 type claimJob struct {
 	channel core.Channel
 	waiters []*waiter
 	from    *bounds              // where the scan begins; nil: a full scan
 	grain   int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
 	likely  int                  // how many messages the claim will probably find
-	settled *eventstore.Position // if not nil, receives the position up to which the log was final before the claim
-	commit  *commitWatch         // detects a slow commit; nil before the claim begins, or if the caller commits
+	settled *eventstore.Position // if not nil, receives the position up to which the log was final before the query
+	commit  *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
 }
 
 func (c *claimJob) full() bool { return c.from == nil }
@@ -74,11 +74,11 @@ func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
 	})
 }
 
-// conclude runs after the commit. It loads the source channel names of copies, and large payloads. A message that
-// exceeds the memory limit or cannot be read is moved to the waiter's excess, to be released.
+// conclude completes the deliveries after the commit: it loads large payloads and, for copies, the name of the original
+// channel. A message that exceeds the memory limit or cannot be read is set aside in waiter.excess, to be released.
 //
-// After an error there are no deliveries. If the claim committed, its messages are redelivered when their leases
-// expire.
+// After an error, the polls get no messages. If the transaction did commit, its messages are redelivered when their
+// leases expire.
 func (c *claimJob) conclude(ctx context.Context, dl *Deliverer, err error) error {
 	if err = c.commit.finish(c.waiters, err); err != nil {
 		return eventstore.FromPg(err)
@@ -103,7 +103,8 @@ func (w *waiter) cut(all bool) {
 	}
 }
 
-// nameSources sets PublishedTo of copies.
+// nameSources fills in PublishedTo for each delivered copy, with the name of the channel that its original was
+// published to.
 func (c *claimJob) nameSources(ctx context.Context, dl *Deliverer) (err error) {
 	for _, w := range c.waiters {
 		for i := range w.deliveries {
@@ -127,8 +128,8 @@ type claimed struct {
 	priority                      int16
 	attempt                       int32
 	contentType                   pgtype.Text
-	headers                       []byte // nil: the message has no headers, or they come with its payload
-	payload                       []byte // nil: the payload is too large for this row
+	headers                       []byte // nil: there are none, or they are loaded later along with a large payload
+	payload                       []byte // nil for a large payload, which is loaded by a separate query
 	causes                        []byte
 	restored                      int64 // a database restore may have lost the delivery records of messages up to this ID
 }
@@ -193,9 +194,9 @@ func (c *claimed) convert(ch core.Channel) (d Delivery, err error) {
 // loaded. Small payloads add at most claimMessages times 8 KiB.
 const claimBytes = 16 << 20
 
-// The headers and payloads that leat_core.claim left out, by the ids of the origins in $1. The
-// first $2 are read in any case, the others until their sizes add up to $3. octet_length
-// reads no payload from disk.
+// contentsSQL loads the headers and payloads that leat_core.claim omitted for large messages. $1 holds the IDs of the
+// original messages. The first $2 are always loaded, and the rest only while the total payload size is within $3.
+// Summing the sizes is cheap, because octet_length reads no payload from disk.
 const contentsSQL = `-- commands.contents
 select c.position, c.headers::text, c.payload
 from (
@@ -212,7 +213,7 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 	var (
 		bare    map[int64][]*Delivery // deliveries without a payload, by origin
 		origins []int64               // in the order in which they are read
-		first   int                   // number of leading origins that are some waiter's first message
+		first   int                   // origins[:first] covers the first message of each waiting poll
 	)
 	for i, more := 0, true; more; i++ {
 		more = false
@@ -252,7 +253,7 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 	_, err = pgx.ForEachRow(rows, []any{&id, &headers, &payload}, func() error {
 		for _, d := range bare[id] {
 			d.Payload = payload
-			if headers != nil && len(d.Headers) == len(noHeaders) { // if d already has headers, the claim query has merged these into them
+			if headers != nil && len(d.Headers) == len(noHeaders) { // any headers that d already has include these
 				d.Headers = headers
 			}
 		}
@@ -262,9 +263,9 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 	return err
 }
 
-// bounds are the lowest message ids that a claim has to look at, by rank (9 - priority).
-// While any session holds an old snapshot, the index keeps entries of messages that were
-// claimed long ago. A scan from the start would read all of them again.
+// bounds holds the message ID at which a delivery query starts its scan for each priority, indexed by 9 - priority.
+// Starting there skips the dead index entries of messages delivered long ago, which PostgreSQL keeps while any session
+// holds an old snapshot.
 type bounds [check.MaxPriority + 1]int64
 
 // array returns the scan's start IDs as an argument for leat_core.claim.
@@ -275,8 +276,9 @@ func (b *bounds) array() []int64 {
 	return b[:]
 }
 
-// last returns the message ID at which scans start for the lowest priority that has one, or 0. Scans of all higher
-// priorities have also passed that ID. An empty scan would not prove this, because the queue may have been paused.
+// last returns a message ID that scans have reached at some priority and all higher ones: the nonzero scan start of the
+// lowest priority, or 0 if there is none. An empty scan is no proof of such progress, because the queue may have been
+// paused.
 func (b *bounds) last() int64 {
 	for _, id := range slices.Backward(b[:]) {
 		if id != 0 {
@@ -294,12 +296,12 @@ func (b *bounds) lower(message int64) {
 	}
 }
 
-// follow advances each priority's scan start to the first message just claimed at that priority. Earlier messages are
+// follow advances each priority's scan start to the first message just leased at that priority. Earlier messages are
 // gone or leased to another consumer. A FIFO queue has only one priority.
 //
-// The start never passes settled, the position up to which the log was final before the claim, because later messages
-// may still be uncommitted. Otherwise a claim could miss such a message, and deliver a later one from the same
-// publisher first.
+// The start is capped at the given position, up to which the log was final before the query, because later messages may
+// still be uncommitted. Otherwise a scan could miss such a message, and deliver a later one from the same publisher
+// first.
 func (b *bounds) follow(waiters []*waiter, fifo bool, settled eventstore.Position) {
 	var seen bounds
 	for _, w := range waiters {

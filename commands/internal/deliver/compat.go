@@ -9,7 +9,7 @@ import (
 	"leat/commands/internal/usage"
 )
 
-// AckDirectly is Ack on Env.DB, outside any batch.
+// AckDirectly acks messages directly on Env.DB, without batching them with other acks.
 func (dl *Deliverer) AckDirectly(ctx context.Context, req SettleRequest) (SettleResult, error) {
 	s, err := dl.prepareSettle(ctx, req)
 	if err != nil {
@@ -25,7 +25,8 @@ func (dl *Deliverer) AckDirectly(ctx context.Context, req SettleRequest) (Settle
 	return dl.settled(ctx, s, job.statuses, job.position, outcomeAcked)
 }
 
-// PollDirectly claims the ready messages on Env.DB, without a dispatcher.
+// PollDirectly leases ready messages directly on Env.DB, bypassing the queue's dispatcher goroutine. It cannot wait for
+// messages.
 func (dl *Deliverer) PollDirectly(ctx context.Context, req PollRequest) ([]Delivery, error) {
 	if err := dl.checkPoll(&req); err != nil {
 		return nil, err

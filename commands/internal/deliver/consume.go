@@ -34,8 +34,8 @@ type ConsumeRequest struct {
 	Single bool
 }
 
-// Consumer is a push consumer. Whenever its prefetch window has room, it joins the queue's waiters, so a broker's
-// consumers and polls share claims.
+// Consumer is a push consumer. Whenever its prefetch window has room, it waits on the queue like a long poll, so one
+// query can lease messages to both consumers and polls on this broker.
 //
 // Next must not be called concurrently with itself, but the other methods may run alongside it. A Consumer belongs to
 // one queue, and ends when that queue is deleted.
@@ -119,7 +119,7 @@ func (c *Consumer) begin(ctx context.Context) error {
 	return c.deliverer.register(ctx, c)
 }
 
-// find reads the consumer's queue.
+// find loads the ID and settings of the consumer's queue from the database.
 func (c *Consumer) find(ctx context.Context) error {
 	name, ch := c.request.Queue, &c.channel
 	if !eventstore.IsName(name) {
@@ -162,7 +162,7 @@ func (c *Consumer) LeaseOutdated() bool {
 // ProcessingTimeout returns the queue's processing timeout, or 0. It reflects a policy change within about a second.
 func (c *Consumer) ProcessingTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
 
-// MaxDeliveries returns the setting that the queue had when the consumer began.
+// MaxDeliveries returns the queue's limit on delivery attempts, as of when the consumer started.
 func (c *Consumer) MaxDeliveries() int { return c.tries }
 
 // Outstanding returns the deliveries that the consumer has not settled.
@@ -229,8 +229,8 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 	}
 }
 
-// room returns how many more deliveries the consumer may have now, and a channel that fires
-// when that changes with time.
+// room returns the number of free slots in the consumer's prefetch window, and a timer channel that fires when a lease
+// or the consumer's cool-down next expires.
 func (c *Consumer) room() (room int, next <-chan time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -249,7 +249,8 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
 }
 
-// joinWaiters registers the consumer as a waiter on its queue, for up to room messages.
+// joinWaiters adds the consumer to the queue's waiting polls, or updates its existing entry. room is the maximum number
+// of messages to ask for.
 func (c *Consumer) joinWaiters(room int) {
 	switch {
 	case c.waiter != nil:

@@ -12,14 +12,15 @@ import (
 	"leat/eventstore"
 )
 
-// Extend is Broker.Extend for the consumer's queue. Without a lease it uses the consumer's
-// lease. Receipts that failed are not outstanding any more.
+// Extend extends the leases of deliveries from the consumer's queue. If lease is 0, it uses the consumer's lease
+// duration. Receipts that could not be extended free their prefetch slots.
 func (c *Consumer) Extend(ctx context.Context, receipts []string, lease time.Duration) (SettleResult, time.Time, error) {
 	return c.ExtendPrefetched(ctx, receipts, lease, nil)
 }
 
-// ExtendPrefetched is Extend for a consumer whose messages wait before a handler gets them. That time does not count
-// towards the processing timeout. running returns how long a handler has had a message, or 0.
+// ExtendPrefetched extends leases for a consumer that buffers messages before passing them to a handler. Time in the
+// buffer does not count towards the processing timeout. The callback returns how long a message's handler has been
+// running, or 0 if it has not started.
 func (c *Consumer) ExtendPrefetched(
 	ctx context.Context, receipts []string, lease time.Duration, running func(eventstore.Receipt) time.Duration,
 ) (SettleResult, time.Time, error) {
@@ -53,8 +54,8 @@ func (c *Consumer) ExtendPrefetched(
 	return e.SettleResult, e.until, err
 }
 
-// Hold extends the leases of outstanding deliveries that end within half of the consumer's lease. Frequent
-// calls keep the deliveries until the client settles them, or until the processing timeout.
+// Hold extends the lease of each unsettled delivery that has less than half of the consumer's lease duration left.
+// Calling it frequently keeps messages leased until the client settles them, or until the processing timeout.
 func (c *Consumer) Hold(ctx context.Context) error {
 	c.mu.Lock()
 	receipts := c.outstanding.endingBefore(time.Now().Add(c.lease / 2))
@@ -83,7 +84,8 @@ func (c *Consumer) attempts(receipts []eventstore.Receipt) map[eventstore.Receip
 	return mine
 }
 
-// extended records the new lease deadlines of the receipts in mine, even if the old lease has expired meanwhile.
+// extended records the new deadlines after a lease extension, even if the old leases have expired meanwhile. It does so
+// only for this consumer's own receipts, which are the keys of the given map.
 func (c *Consumer) extended(e extension, mine map[eventstore.Receipt]int) {
 	defer c.more() // Next must reset its lease expiry timer
 	c.mu.Lock()

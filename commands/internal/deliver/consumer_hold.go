@@ -28,8 +28,8 @@ func (c *Consumer) AckReceipts(ctx context.Context, receipts []eventstore.Receip
 	return err
 }
 
-// OnTimeoutChange sets a function that runs in a goroutine of its own when ProcessingTimeout changes. Leases still end at
-// the old timeout until they are extended, so a caller that uses Hold has to call it then.
+// OnTimeoutChange sets a callback that runs in its own goroutine when ProcessingTimeout changes. Existing leases keep
+// the old timeout until they are extended, so a caller that extends them with Hold must call Hold again after a change.
 func (c *Consumer) OnTimeoutChange(changed func()) { c.onTimeout.Store(&changed) }
 
 func (c *Consumer) setTimeout(timeout time.Duration) {

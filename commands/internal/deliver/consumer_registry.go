@@ -328,7 +328,7 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	dl.uses.checkLongHolds()
 	for _, q := range dl.uses.compare(rows) {
 		switch err := dl.note(ctx, q); {
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // end the consumers: those with a full prefetch would not notice
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // end the consumers: with a full prefetch window, they would not see the error
 			dl.uses.end(q, err)
 		default:
 			errs = append(errs, err)
@@ -337,8 +337,8 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// census counts the queues and their consumers. steady is true if no consumer is new or Single, and no row needs
-// updating.
+// census counts the queues and consumers registered on this broker. steady is true if no consumer was added since the
+// last call, none is in single-active-consumer mode, and leat.queue_uses needs no update.
 func (u *uses) census() (queues, consumers int, steady bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

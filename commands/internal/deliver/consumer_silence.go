@@ -12,8 +12,9 @@ const (
 	asked
 )
 
-// OnSilence suspends deliveries whenever one of the consumer's leases expires, until Heard is called. Next calls ask at
-// the start of each suspension. Call OnSilence before Next.
+// OnSilence enables detection of unresponsive clients: whenever one of the consumer's leases expires, deliveries are
+// suspended until Heard reports a sign of life. Next invokes the given callback at the start of each suspension. Call
+// OnSilence before Next.
 func (c *Consumer) OnSilence(ask func()) { c.onSilence = ask }
 
 // Heard notes a sign of life from the client.

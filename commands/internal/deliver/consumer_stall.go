@@ -6,7 +6,8 @@ import (
 	"leat/eventstore"
 )
 
-// Pause stops deliveries to the consumer, or resumes them. A claim that is already running may still deliver.
+// Pause stops or resumes deliveries to the consumer. A delivery query that is already running may still deliver
+// messages.
 func (c *Consumer) Pause(paused bool) {
 	if c.paused.Swap(paused) && !paused {
 		c.comeBack()
@@ -89,7 +90,8 @@ type heldMessages struct {
 	Delivery eventstore.Position `json:"delivery,omitzero"` // the oldest outstanding delivery
 }
 
-// longHoldLooks is the number of watchUses checks after which a delivery counts as long-held.
+// longHoldLooks is for how many periodic checks (watchUses) a consumer's oldest delivery must stay unsettled before the
+// consumer list shows it as long-held.
 const longHoldLooks = 3
 
 // checkLongHold checks the consumer for long-held deliveries, and reports whether the consumer list needs an update.
@@ -111,7 +113,8 @@ func (c *Consumer) listedHold() heldMessages {
 	return c.held.listed
 }
 
-// checkLongHolds marks a queue as stale if its consumers' long-held deliveries have changed.
+// checkLongHolds checks which deliveries each consumer has left unsettled for several seconds. If that has changed, it
+// flags the queue's row in leat.queue_uses for an update.
 func (u *uses) checkLongHolds() {
 	for _, c := range u.matching(func(*Consumer) bool { return true }) {
 		if c.checkLongHold() { // lock order: Consumer.mu before uses.mu

@@ -1,4 +1,5 @@
-// Package deliver claims messages for polls and consumers, and settles them.
+// Package deliver leases queue messages to polls and consumers, and settles them. A query that leases messages is
+// called a claim.
 package deliver
 
 import (

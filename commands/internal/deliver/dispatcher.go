@@ -39,7 +39,7 @@ type dispatcher struct {
 	checked    bool      // the periodic check of all queues has covered this one since it went to sleep
 	large      bool      // the last delivery query found enough messages to justify its own commit
 	most       int       // maximum messages per waiter; lower if messages are large
-	returned   int64     // lowest ID of the messages released since the last claim
+	returned   int64     // lowest ID of the messages released since the last delivery query
 	emptySince time.Time // when a delivery query last emptied the queue; zero after a wake-up
 	gatherer   batch.Gatherer
 
@@ -107,7 +107,8 @@ func (d *dispatcher) attempt() {
 	d.failed = d.round() != nil
 }
 
-// gather waits briefly for the callers served by the last claim to poll again.
+// gather waits briefly for the callers served by the last delivery query to poll again, so that one query can serve
+// them all.
 func (d *dispatcher) gather() {
 	d.deliverer.mu.Lock()
 	wait := d.gatherer.Wait(len(d.waiters), false)
@@ -178,8 +179,8 @@ func (d *dispatcher) round() error {
 	return nil
 }
 
-// alike returns the waiters that want the same keys as the first waiter. They can share a
-// claim.
+// alike separates the waiting polls that filter by the same routing keys as the first one from the others. A single
+// query can serve that group.
 func alike(filtering []*waiter) (same, others []*waiter) {
 	for _, w := range filtering {
 		if slices.Equal(w.req.RoutingKeys, filtering[0].req.RoutingKeys) {
@@ -191,8 +192,8 @@ func alike(filtering []*waiter) (same, others []*waiter) {
 	return same, others
 }
 
-// waiting returns the waiters in their order. Those in open take any message,
-// those in filtering want certain routing keys.
+// waiting returns the waiting polls in order, in two lists: those that accept any message, and those that filter by
+// routing key.
 func (d *dispatcher) waiting() (open, filtering []*waiter) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -234,8 +235,8 @@ func (d *dispatcher) take(line []*waiter) (group, rest []*waiter) {
 	return group, rest
 }
 
-// ration caps the total number of messages that a claim's waiters request. Waiters that ask for more than their share
-// get equal shares. A single waiter is not capped.
+// ration limits a group of waiting polls to claimMessages messages in total. Small requests are met in full, and larger
+// ones split the remainder evenly. A poll on its own is not limited.
 func ration(group []*waiter) {
 	if len(group) < 2 {
 		return
@@ -294,8 +295,8 @@ func (d *dispatcher) serve(line []*waiter) error {
 	return nil
 }
 
-// claimed records a claim's outcome. If it found fewer messages than requested, the queue counts as empty until the
-// next wake-up.
+// claimed records the outcome of a delivery query. If it found fewer messages than requested, the queue counts as empty
+// until the next wake-up.
 func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration, enough bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -304,7 +305,7 @@ func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration,
 	}
 	d.large = d.likely >= batch.MinItems
 	if len(served) > 0 {
-		if enough && !d.large && served[0].ack != nil { // ack-and-poll callers return at once, and batching them with others is cheap
+		if enough && !d.large && served[0].ack != nil { // ack-and-poll callers poll again at once, so waiting to batch them is cheap
 			d.gatherer.Merge(max(0, len(d.waiters)-len(served)))
 		}
 		d.gatherer.Done(len(served), took)
@@ -338,8 +339,8 @@ func (d *dispatcher) needsFullScan(line []*waiter) bool {
 	return slices.ContainsFunc(line, func(w *waiter) bool { return w.expired(now) })
 }
 
-// conclude ends an attempt. It completes the waiters that got messages, timed out, hit a permanent error, carry acks or
-// no longer want messages. The others keep waiting.
+// conclude ends a delivery attempt. It completes the waiting polls that got messages, timed out, hit a permanent error,
+// were sent together with acks, or no longer want messages. The others keep waiting.
 func (d *dispatcher) conclude(waiters []*waiter, err error) {
 	dl := d.deliverer
 	dl.mu.Lock()
@@ -376,8 +377,8 @@ func (d *dispatcher) conclude(waiters []*waiter, err error) {
 	d.delivered(delivered)
 }
 
-// fit releases the messages that did not fit into the waiter's response. The next claim asks for as many messages as
-// did fit, and each later claim for a few more.
+// fit releases the leased messages that did not fit into a poll's response. It limits the next delivery query to as
+// many messages as did fit, and raises that limit gradually afterwards.
 func (d *dispatcher) fit(w *waiter) {
 	switch {
 	case len(w.excess) > 0:
@@ -389,8 +390,8 @@ func (d *dispatcher) fit(w *waiter) {
 	}
 }
 
-// giveBack releases messages that were claimed for a waiter but not handed to it. The next claim waits for the release,
-// so that it does not deliver later messages first. The caller holds the Deliverer's mu.
+// giveBack releases messages that were leased for a waiting poll but not handed to it. The next delivery query waits
+// for the release, so that it does not deliver later messages first. The caller holds the Deliverer's mu.
 func (d *dispatcher) giveBack(w *waiter, receipts []eventstore.Receipt) {
 	if len(receipts) == 0 {
 		return

@@ -75,7 +75,7 @@ func (dl *Deliverer) extendSettlement(ctx context.Context, s settlement, lease p
 	if err := stmt.QueryRow(ctx, dl.env.DB, extendSQL, args, &statuses, &asked, &ends, &now, &position); err != nil {
 		return e, err
 	}
-	local := time.Now() // the clocks of the broker and the database need not agree
+	local := time.Now() // for converting deadlines to the broker's clock, which may differ from the database's
 	if e.SettleResult, err = dl.settled(ctx, s, statuses, position); err != nil {
 		return e, err
 	}

@@ -13,8 +13,8 @@ import (
 // maxCheck is the time budget of a fallback check: 1/20 of its interval.
 const maxCheck = fallbackEvery / core.FullScanShare
 
-// checkPerQueue is the extra time budget per queue, on top of maxCheck. A separate claim for each queue would cost
-// more.
+// checkPerQueue is how much each queue adds to the time budget (maxCheck) of the periodic check for deliverable
+// messages. It is less than querying the queue separately would cost.
 const checkPerQueue = 200 * time.Microsecond
 
 // The check costs a few index lookups per queue, whatever the table statistics say. Without the LIMIT clauses, the
@@ -128,8 +128,9 @@ const changedSQL = `-- commands.changed
 select coalesce(array_agg(distinct e.channel_id) filter (where e.channel_id is not null), '{}'), count(*) < $2
 from (select e.channel_id from leat_core.active_events() e where e.position > $1 order by e.position limit $2) e`
 
-// changedQueues returns the queues with a dispatcher that have events after seen, and moves seen to the settled
-// position. known is false if there are too many events to tell.
+// changedQueues returns the queues that have a dispatcher on this broker and events after the position *seen. It then
+// advances *seen to the position up to which the log is final. known is false if the list may be incomplete, for
+// example because there were too many events to read.
 func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues []eventstore.ChannelID, known bool) {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
@@ -145,8 +146,8 @@ func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues 
 	return slices.DeleteFunc(queues, func(id eventstore.ChannelID) bool { return dl.dispatchers[id] == nil }), known
 }
 
-// resting returns the queues with a sleeping dispatcher, and the subset not yet checked during this sleep. If there are
-// none, the fallback check ends.
+// resting returns the queues whose dispatcher goroutine is asleep, and those among them that have not been checked for
+// messages since it fell asleep. If no dispatcher is asleep, the periodic check (fallbackCheck) stops.
 func (dl *Deliverer) resting() (queues, unchecked []eventstore.ChannelID) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()

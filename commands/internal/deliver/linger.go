@@ -7,7 +7,7 @@ import (
 
 const (
 	idleAcksEvery = 10 * time.Millisecond // minimum interval between commits of idle consumers' acks
-	leaseMargin   = time.Second           // an ack waits only if this much of its lease remains afterwards
+	leaseMargin   = time.Second           // an ack is delayed for batching only if this much lease time would remain
 )
 
 // linger briefly delays an idle consumer's ack, so that it can share a commit with others. Consumers that keep up with
@@ -46,7 +46,8 @@ func (c *Consumer) setWaiting(waiting bool) {
 	}
 }
 
-// nextIdleAcks returns how long the ack of an idle consumer waits. After a quiet time, it does not wait at all.
+// nextIdleAcks returns how long to delay an idle consumer's ack, so that such acks are batched once per idleAcksEvery.
+// It returns 0 if there was no such batch within that interval.
 func (dl *Deliverer) nextIdleAcks(now time.Time) time.Duration {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()

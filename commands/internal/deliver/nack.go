@@ -96,8 +96,8 @@ func (r *NackRequest) complete() error {
 			f.Invalid(-1, "delay", "goes with action %s only", RetryAction)
 		}
 	}
-	// A bad reason must not make a nack fail: the message would be delivered again and
-	// again.
+	// Sanitize the error details instead of rejecting them. If the nack failed, the message would be redelivered again
+	// and again.
 	r.Reason, r.ErrorClass, r.Stack = check.ToStorable(r.Reason), check.ToStorable(r.ErrorClass), check.ToStorable(r.Stack)
 	return f.Err()
 }

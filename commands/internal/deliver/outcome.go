@@ -32,8 +32,8 @@ var failures = map[string]FailedReceipt{
 	outcomeUnknown:      {Code: eventstore.ReceiptUnknown, Message: "No delivery of this queue has this receipt."},
 }
 
-// addOutcome counts a receipt that was no longer in flight. An outcome listed in same counts as an idempotent repeat;
-// any other is a failure.
+// addOutcome records a receipt whose message was no longer in flight. If its outcome is in the given list, it counts as
+// an idempotent repeat (AlreadySettled). Otherwise it is added to Failed.
 func (r *SettleResult) addOutcome(receipt eventstore.Receipt, outcome string, same []string) {
 	if slices.Contains(same, outcome) {
 		r.AlreadySettled++

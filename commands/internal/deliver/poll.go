@@ -41,7 +41,7 @@ type Delivery struct {
 	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
 	// older than the last restore or asynchronous failover of the database, which can lose the record of a delivery.
 	Redelivered bool
-	source      eventstore.ChannelID // the ID of PublishedTo, if that is another channel
+	source      eventstore.ChannelID // ID of the channel PublishedTo, if it differs from this queue
 }
 
 // Poll implements commands.Broker.Poll.
@@ -59,7 +59,7 @@ func (dl *Deliverer) Poll(ctx context.Context, req PollRequest) ([]Delivery, err
 
 // poll serves a validated request.
 func (dl *Deliverer) poll(ctx context.Context, req PollRequest) ([]Delivery, error) {
-	if req.Wait > 0 && eventstore.IsName(req.Queue) { // always count the wait as a use: the queue may get an idle timeout meanwhile
+	if req.Wait > 0 && eventstore.IsName(req.Queue) { // mark the queue as in use, even with no idle timeout: it may get one during the wait
 		dl.tracker.Add(req.Queue, 1)
 		defer dl.tracker.Add(req.Queue, -1)
 	}

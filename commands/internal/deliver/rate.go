@@ -8,7 +8,8 @@ import (
 func (d *dispatcher) bound() {
 	ctx, cancel := d.deliverer.env.BatchContext()
 	defer cancel()
-	// The settings may be newer than d.channel. If reading them fails, the claim will report the error.
+	// Look up the current settings, because d.channel may be stale. Ignore a failure: the delivery query that follows
+	// will report the error.
 	ch, err := d.deliverer.env.Channels.Find(ctx, d.deliverer.env.Pool, d.channel.Name)
 	d.keysBounded = ch.KeysBounded
 	if d.room = unlimited; err == nil && ch.DeliveryRate > 0 {

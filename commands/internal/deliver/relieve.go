@@ -170,7 +170,8 @@ type order struct {
 	Actor             string
 }
 
-// covers reports whether the order applies to a consumer. Names are truncated as in the consumer list.
+// covers reports whether this request to release a consumer's messages applies to c. It compares only the first 200
+// characters of the names, because the consumer list truncates them to that length.
 func (o *order) covers(c *Consumer) bool {
 	return c.channel.ID == o.Queue && (o.Address == "" || o.Address == c.request.Client) &&
 		fmt.Sprintf("%.200s", c.request.Consumer) == fmt.Sprintf("%.200s", o.Consumer)

@@ -14,9 +14,10 @@ const (
 	reserveBackoff    = 50 * time.Millisecond // pause after the database has refused a direct delivery
 )
 
-// Reservation holds a waiting consumer for a publish, which then delivers its messages in its own transaction
-// (leat_core.deliver_parcel). That saves a separate query to lease them. It replaces one delivery attempt of the
-// queue's dispatcher, which waits meanwhile. A nil Reservation means no consumer.
+// Reservation sets aside a waiting consumer, so that a publish can deliver messages to it within the publishing
+// transaction (leat_core.deliver_parcel). That saves a separate query to lease them. The publish takes the place of one
+// delivery attempt by the queue's dispatcher, which waits meanwhile. A nil Reservation means that no consumer was
+// reserved.
 type Reservation struct {
 	dispatcher *dispatcher
 	waiter     *waiter
@@ -61,7 +62,8 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 	return nil
 }
 
-// endTurn ends an attempt, and wakes any Reserve call that is waiting for it.
+// endTurn releases the mutex held during a delivery attempt, and wakes any Reserve call that is waiting for the attempt
+// to end.
 func (d *dispatcher) endTurn() {
 	d.turn.Unlock()
 	d.deliverer.mu.Lock()
@@ -72,7 +74,8 @@ func (d *dispatcher) endTurn() {
 	}
 }
 
-// reserve reserves the first waiter, if the queue is empty and the waiter's fair share covers all the messages.
+// reserve picks the first waiting poll to receive a publish's messages directly. It does so only if the queue is empty,
+// and if that poll can take all the messages without exceeding its fair share.
 func (d *dispatcher) reserve(messages int) *waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()

@@ -11,10 +11,10 @@ const (
 	maxGrain = 16
 )
 
-// flow tracks a queue's recent delivery rate, to size the round-robin quantum. A claim normally splits its messages
-// evenly among the waiters, but a delivery costs several times as much as a message in it. So under load, waiters take
-// turns and get several messages at once. The quantum is at most the recent average per waiter, so shares even out
-// within that same period.
+// flow tracks a queue's recent delivery rate, to decide how many messages each waiting poll gets per turn (the
+// round-robin quantum). Messages are normally split evenly among the polls, but each delivery has a fixed cost several
+// times that of a message. So under load, polls take turns and get several messages at once. The quantum is at most
+// what a poll got on average during the last flowTime, so shares even out within that period.
 type flow struct {
 	sum float64 // recently delivered messages, as a decaying sum
 	at  time.Time

@@ -76,7 +76,7 @@ func (dl *Deliverer) round(jobs []batch.Job) error {
 	}
 	for run := 1; len(acks)+len(claims) > 0; run++ {
 		failed, err := dl.commitRound(acks, claims)
-		if failed < 0 && timedOut(err) { // on a busy server, the timeout can also strike between the claims, or after the last one
+		if failed < 0 && timedOut(err) { // on a busy server, a timeout can fire between or after the queries; blame the last
 			failed = len(claims) - 1
 		}
 		if failed < 0 || !batch.Separable(err) && !timedOut(err) {
@@ -114,7 +114,7 @@ func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed i
 	}
 	failed = -1
 	timeout := []any{dl.roundTimeout.Milliseconds()}
-	clock := make([]time.Time, len(claims)+1) // database time before each claim; read only around full scans
+	clock := make([]time.Time, len(claims)+1) // database time before each delivery query; read only around full scans
 	for i, c := range claims {
 		if c.commit == nil { // on a retry, keep the existing slow-commit timer
 			c.commit = dl.watchCommit(c.channel.ID)

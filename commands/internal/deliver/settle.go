@@ -12,8 +12,8 @@ import (
 	"leat/eventstore"
 )
 
-// SettleRequest names deliveries of one queue by their receipts. A malformed receipt
-// refuses the request. A receipt that is no longer valid fails alone.
+// SettleRequest identifies deliveries of one queue by their receipts. A malformed receipt fails the whole request,
+// whereas a stale one does not affect the other receipts.
 type SettleRequest struct {
 	Queue    string
 	Actor    string // name of the consumer, for the log; "" when not known
@@ -100,8 +100,8 @@ func columns(receipts []eventstore.Receipt) (deliveries, messages []int64) {
 	return deliveries, messages
 }
 
-// oneQueue runs a settlement. If the queue's id is gone, it looks up the queue and runs the
-// settlement again. Commands that do not share transactions use it.
+// oneQueue validates a settlement request and runs it, for commands that are not batched with others. If the cached
+// queue ID is stale, it looks the queue up again and retries once.
 func (dl *Deliverer) oneQueue(
 	ctx context.Context, req SettleRequest, run func(settlement) (SettleResult, error),
 ) (SettleResult, error) {
@@ -125,8 +125,8 @@ select leat_core.receipt_outcome($1, u.delivery, u.message)
 from unnest($2::bigint[], $3::bigint[]) with ordinality u (delivery, message, n)
 order by u.n`
 
-// settle runs a settlement statement that returns per-receipt statuses and a log position. same lists the outcomes that
-// count as an idempotent repeat.
+// settle runs a settlement statement that returns a status for each receipt, and a log position. A receipt that was
+// settled earlier with one of the given outcomes counts as an idempotent repeat.
 func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sql string, args ...any) (SettleResult, error) {
 	var (
 		statuses []status
@@ -140,13 +140,15 @@ func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sq
 	return dl.settled(ctx, s, statuses, position, same...)
 }
 
-// bounded gives a statement the deadline of a batch. A consumer's context has none, and a settlement that hung on
-// a silent connection would keep its messages in flight for ever, because their leases are still being extended.
+// bounded adds core.BatchTimeout to a context. A consumer's own context has no deadline, so an ack or nack could hang
+// on an unresponsive database connection. Its messages would then stay in flight forever, because their leases keep
+// being extended.
 func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, core.BatchTimeout)
 }
 
-// settled builds a settlement's result from its statuses. same lists the outcomes that count as an idempotent repeat.
+// settled builds the result of an ack, nack or release from the status of each receipt. A receipt that was settled
+// earlier with one of the given outcomes counts as an idempotent repeat.
 func (dl *Deliverer) settled(
 	ctx context.Context, s settlement, statuses []status, position eventstore.Position, same ...string,
 ) (SettleResult, error) {

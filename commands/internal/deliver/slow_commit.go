@@ -16,7 +16,7 @@ import (
 
 const (
 	slowCommit       = 500 * time.Millisecond // a commit slower than this has its leases restarted
-	maxLeaseRestarts = 3                      // restarts per lease, if the restarts also commit slowly
+	maxLeaseRestarts = 3                      // maximum renewals of a lease, if the renewals also commit slowly
 )
 
 // commitWatch follows a transaction that delivers messages of a queue. Their leases run while it commits, which can take
@@ -44,8 +44,9 @@ func (c *commitWatch) slow() bool {
 	return c != nil && c.timer != nil
 }
 
-// finish is called after the commit, whose outcome is err. The waiters keep only the messages that they still lease,
-// and none after an error. A nil watch means that the commit was fast.
+// finish must be called after the commit, with its result. If the commit was slow, it renews the leases, and drops any
+// messages whose lease was lost from the polls' results. After an error, it drops all of them. A nil receiver is
+// treated as a fast commit.
 func (c *commitWatch) finish(waiters []*waiter, err error) error {
 	if c.slow() {
 		if err == nil {
@@ -88,8 +89,8 @@ func (c *commitWatch) announce() {
 	}
 }
 
-// note changes leat.slow_commits, without waiting for the disk or a standby. After a failure, a lease may expire before
-// its restart, and the consumer does not get those messages.
+// note runs a statement that updates leat.slow_commits, without waiting for the disk or a standby. A failure is only
+// logged. A lease may then expire before it is renewed, in which case the consumer does not get those messages.
 func (c *commitWatch) note(sql string, args ...any) {
 	env := c.deliverer.env
 	ctx, cancel := context.WithTimeout(env.Work, 3*time.Second)
@@ -124,7 +125,7 @@ const restartLeasesSQL = `-- commands.restartLeases
 select l.delivery, l.message_ids, l.lease_until, extract(epoch from l.lease_until - clock_timestamp())::float8
 from leat_core.restart_leases($1, $2, $3, $4) l`
 
-// leased is a row of leat_core.restart_leases.
+// leased describes a delivery's renewed lease, as returned by leat_core.restart_leases.
 type leased struct {
 	Delivery eventstore.Position
 	Messages []eventstore.MessageID
@@ -182,9 +183,9 @@ func uncertain(err error) bool {
 const probeCommitSQL = `-- commands.probeCommit
 select leat_core.durable_position(-1, true)`
 
-// probeCommit blocks deliveries after one with an unknown outcome, by failing until commits succeed again. A commit
-// that times out waiting for a standby still takes effect, so further deliveries would use up attempts without reaching
-// a consumer.
+// probeCommit tests whether commits work again after a delivery's commit had an unknown outcome. Until they do, it
+// returns an error, which holds off further deliveries. A commit that times out waiting for a standby still takes
+// effect, so those deliveries would use up attempts without reaching a consumer.
 func (d *dispatcher) probeCommit() error {
 	if !d.doubtful {
 		return nil

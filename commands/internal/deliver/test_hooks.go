@@ -15,8 +15,8 @@ const (
 	LookSQL  = lookSQL
 )
 
-// Polls counts all pending polls, those with no delivery query in progress, and the subset of the latter that found no
-// message.
+// Polls returns three counts: all pending polls, those with no delivery query in progress (atRest), and those at rest
+// that have already found the queue empty (waiting).
 func (dl *Probe) Polls() (all, atRest, waiting int) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -75,8 +75,8 @@ func (dl *Probe) Took(queue eventstore.ChannelID) time.Duration {
 	return dl.dispatchers[queue].full.Took
 }
 
-// SkipFullScans keeps the dispatcher of a queue from full scans, which depend on the clock.
-// It returns false while the dispatcher runs.
+// SkipFullScans suppresses a queue's periodic full scans, which would make a test depend on timing. While the queue's
+// dispatcher is running, it does nothing and returns false.
 func (dl *Probe) SkipFullScans(queue eventstore.ChannelID) bool {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()

@@ -18,9 +18,9 @@ type waiter struct {
 	ack        *ackJob // acks to commit with the first delivery attempt, after which this waiter completes
 	priority   int     // higher priorities are served first
 	deadline   time.Time
-	want       int // messages that the current claim asks for, at most req.Max
+	want       int // how many messages the current delivery query asks for; at most req.Max
 	deliveries []Delivery
-	excess     []eventstore.Receipt // claimed messages to release, because their payloads were not loaded
+	excess     []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
 	ends       time.Time            // end of the lease, by this broker's clock
 	err        error                // error of the last attempt
 	claiming   bool                 // a query is leasing messages for this waiter right now
@@ -46,8 +46,8 @@ func newConsumerWaiter(req PollRequest, priority int) *waiter {
 
 const forever = 100 * 365 * 24 * time.Hour
 
-// filters reports whether the waiter wants certain routing keys. Then it shares claims only
-// with waiters that want the same keys.
+// filters reports whether the waiting consumer accepts only certain routing keys. If so, it can share a delivery query
+// only with waiters that want the same keys.
 func (w *waiter) filters() bool { return len(w.req.RoutingKeys) > 0 }
 
 // expired reports whether the waiter's deadline has passed.
@@ -69,7 +69,8 @@ func (dl *Deliverer) await(ctx context.Context, ch core.Channel, w *waiter) ([]D
 			}
 			return w.deliveries, w.err
 		case <-wait.C:
-			// If no attempt has been made yet, the dispatcher responds after the first one.
+			// The poll has timed out. If the dispatcher has not yet tried to fetch messages for it, keep waiting for
+			// the result of that first attempt.
 			if d.dismiss(w) {
 				return nil, w.err
 			}
@@ -106,7 +107,7 @@ func (dl *Deliverer) join(ch core.Channel, w *waiter, helps bool) *dispatcher {
 	}
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
-	dl.env.Hold() // the dispatcher may run longer than the commands that it serves
+	dl.env.Hold() // make shutdown wait for the dispatcher, which may outlive the commands that it serves
 	dl.env.Workers.Run(d.run)
 	return d
 }
@@ -136,8 +137,8 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	return d, first
 }
 
-// dismiss removes a waiter that has timed out. It returns false if a claim for the waiter is running, or if no attempt
-// has been made yet. The dispatcher then responds after that attempt.
+// dismiss removes a waiting poll that has timed out. It returns false, and leaves the poll waiting, if a delivery query
+// for it is running or none has been tried yet. The dispatcher then responds once that query has run.
 func (d *dispatcher) dismiss(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -157,8 +158,8 @@ func (d *dispatcher) abandon(w *waiter) {
 	d.deliverer.giveBack(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
 }
 
-// withdraw removes a waiter and returns the messages that it got. If a claim for it is running, the dispatcher releases
-// that claim's messages.
+// withdraw removes a waiting consumer, and returns any messages already leased to it. If a delivery query for it is
+// still running, the dispatcher releases the messages that this query leases.
 func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()

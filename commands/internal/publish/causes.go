@@ -26,7 +26,7 @@ func ordered(ids []eventstore.MessageID) []eventstore.MessageID {
 	return slices.Compact(ids)
 }
 
-// addCauses notes the causes of message i of n.
+// addCauses stores the CausedBy IDs of message i in the columns of a batch of n messages.
 func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
 	ids = ordered(ids)
 	set(&c.causes, n, i, ids)
@@ -41,13 +41,13 @@ const causeChannelsSQL = `-- commands.causeChannels
 select array_agg(coalesce(c.channel_id, 0) order by c.n)
 from leat_core.channels_of($1, true) with ordinality c (message_id, channel_id, n)`
 
-// maxMissingCauses bounds the work of an AMQP request, because the search for a missing message is slow. Causes that
-// have not been looked up by then are omitted.
+// maxMissingCauses limits how many lookups of CausedBy IDs may find nothing in one AMQP request, because searching the
+// log for a missing message is slow. Once the limit is reached, the unchecked IDs are dropped from CausedBy.
 const maxMissingCauses = 8
 
-// allowCauses authorizes the causes of the pending messages, by calling allow with their channels. An AMQP request is
-// not rejected, but loses the forbidden causes: its client may just be echoing a header that the broker added to a
-// delivery.
+// allowCauses checks that the publisher may refer to the messages listed in CausedBy, by calling allow with the channel
+// of each. For an AMQP request it removes the forbidden IDs instead of failing, because the client may just be echoing
+// a header that the broker added to a delivery.
 func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submission, allow func(channel string) error) error {
 	var ids []eventstore.MessageID
 	for _, i := range p.pending {

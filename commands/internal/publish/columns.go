@@ -16,7 +16,7 @@ import (
 type publishColumns struct {
 	routes
 	channel          eventstore.ChannelID
-	singleTarget     eventstore.ChannelID // the channel to which an exchange routes every message, replacing the copy list; or 0
+	singleTarget     eventstore.ChannelID // the sole target of all messages, sent instead of per-message routes; 0 if there is none
 	amqp, separately bool
 	requests         []int32
 	keys             []string

@@ -23,7 +23,8 @@ func (x *write) reserve(consumers *deliver.Deliverer, blocking bool) {
 	}
 }
 
-// deliver ends the reservation, if there is one. After the commit, the consumer gets the payloads from memory.
+// deliver completes a direct delivery, if a waiting consumer was reserved for these messages. If the write committed,
+// the consumer gets the payloads from memory. The reservation ends either way.
 func (x *write) deliver(err error) {
 	if x.reservation == nil {
 		return

@@ -86,7 +86,7 @@ from leat.channels c
 join leat.stream_ends h on h.channel_id = c.id
 left join lateral (
     select p.epoch, p.seq from leat.stream_producers p where p.channel_id = c.id and p.producer = $2
-    union all -- in case an erasure has renamed the producer
+    union all -- also look under its pseudonym, in case an erasure has replaced the producer name
     select p.epoch, p.seq from leat.stream_producers p where p.channel_id = c.id and p.producer = (select leat_core.pseudonym($2))
     limit 1
 ) p on $2 <> ''
@@ -255,8 +255,8 @@ from leat_core.write_copies(array(
     order by m.stream_offset), 'republish', false) a
 where a.status = 'stored'`
 
-	// Checks whether the message at which a stream is forked has been erased. That can happen because the fork reads
-	// and truncates it before taking the erasure lock.
+	// cutErasedSQL checks whether the message at a stream's fork point has been erased. The fork reads that message, to
+	// make a truncated copy, before it takes the erasure lock, so an erasure may have run in between.
 	cutErasedSQL = `-- commands.cutErased
 select exists (select from leat_core.stream_contents($1, $2, 1) m where m.payload is null)`
 

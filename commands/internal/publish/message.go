@@ -29,7 +29,8 @@ type Message struct {
 	DedupID     string          // a message with the same id, within the channel's window, is a duplicate
 	// ExpectedVersion is the version that the routing key must have in a versioned stream: 0 if it is new. nil: any.
 	ExpectedVersion *int64
-	// CausedBy has the ids of up to 100 earlier messages that caused this one. Duplicates may differ in it.
+	// CausedBy holds the IDs of up to 100 earlier messages that caused this one. Deduplication ignores it when
+	// comparing messages.
 	CausedBy []eventstore.MessageID
 }
 

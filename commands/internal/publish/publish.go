@@ -250,7 +250,8 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 	return p.result()
 }
 
-// coalescer returns the coalescer for a submission's channel.
+// coalescer picks the group-commit batcher for a publish, by the kind of its channel. held means that a lock blocked an
+// earlier attempt.
 func (pub *Publisher) coalescer(p *publishJob, held bool) *batch.Coalescer[*publishJob] {
 	switch {
 	case held: // a separate batch, so that other publishes do not wait for the lock

@@ -13,11 +13,11 @@ import (
 
 const (
 	loadShare = 10              // reloading a channel whose links keep changing takes at most 1/10 of the time
-	maxPause  = 2 * time.Second // maximum pause between reloads; a slow load may only have waited for a connection
+	maxPause  = 2 * time.Second // caps the pause after a slow reload, which may just have been waiting for a connection
 	idleTime  = time.Minute     // idle time after which a table may be evicted
 )
 
-// Cache keeps the tables of the channels that a broker publishes to. Its zero value is ready for use.
+// Cache holds the compiled routing tables of the channels that a broker publishes to. Its zero value is ready for use.
 type Cache struct {
 	mu      sync.Mutex
 	entries map[eventstore.ChannelID]*entry
@@ -59,7 +59,7 @@ func (c *Cache) Get(ctx context.Context, pool *pgxpool.Pool, source eventstore.C
 	return table, err
 }
 
-// Outdated drops a result of Get that the database has found stale.
+// Outdated evicts a channel's cached routing table after the database has reported it as stale.
 func (c *Cache) Outdated(source eventstore.ChannelID, table *Table) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -53,8 +53,9 @@ func (t *trie) match(links []*link, key string) []*link {
 	return s.links
 }
 
-// search is the state of one match. It visits each node at most once per word of the key, because a # node is first
-// entered with the longest remainder of the key, which covers all later entries.
+// search is the state of matching one routing key against the trie. It visits each node at most once per word of the
+// key. A # wildcard node needs to be entered only once, because the first visit has the longest remainder of the key
+// and tries all shorter ones.
 type search struct {
 	links   []*link
 	entered map[*trie]bool
@@ -77,7 +78,8 @@ func (s *search) walk(t *trie, rest string, more bool) {
 	s.walk(t.one, rest, more)
 }
 
-// enter matches a # against zero words, then one, and so on.
+// enter matches the topic wildcard # by trying every length: it consumes zero words of the routing key, then one, and
+// so on.
 func (s *search) enter(many *trie, rest string, more bool) {
 	if many.nested {
 		if s.entered == nil {

@@ -19,7 +19,8 @@ var macros = map[string]string{
 	"@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *",
 }
 
-// fullSteps has, for each of six fields, the step that spans its whole range and the value that it selects.
+// fullSteps lists, for each of the six cron fields, the step that equals the field's whole range and the single value
+// that this step matches. For example, */60 in the minute field means minute 0.
 var fullSteps = []struct{ step, value string }{{"60", "0"}, {"60", "0"}, {"24", "0"}, {}, {"12", "1"}, {}}
 
 // fieldsOf splits an expression. A space after a comma does not begin a field.

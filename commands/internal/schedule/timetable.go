@@ -60,7 +60,7 @@ func (t Timetable) Next(after time.Time) time.Time {
 	for from := after.Truncate(time.Second).Add(time.Second); ; {
 		from = from.In(t.zone)
 		_, end := from.ZoneBounds()
-		if !end.IsZero() && !end.After(from) { // ZoneBounds omits the last day of distant leap years
+		if !end.IsZero() && !end.After(from) { // advance a day: ZoneBounds ends too early on the last day of far-future leap years
 			end = from.Add(24 * time.Hour)
 		}
 		if run := t.untilChange(from); run.IsZero() || end.IsZero() || run.Before(end) {

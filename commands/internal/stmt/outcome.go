@@ -9,7 +9,8 @@ import (
 // NotExecuted marks the error of a step before a command's first write, such as a lookup: the command has had no effect.
 func NotExecuted(err error) error { return withOutcome(err, false) }
 
-// MaybeExecuted marks the error of a step after a write that was, or may have been, committed.
+// MaybeExecuted marks an error as having an uncertain outcome. Use it for a failure that follows a write that was, or
+// may have been, committed.
 func MaybeExecuted(err error) error { return withOutcome(err, true) }
 
 // Uncertain reports whether a failed statement may have been committed.

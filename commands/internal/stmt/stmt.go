@@ -134,7 +134,7 @@ func QueryRow(ctx context.Context, db Querier, sql string, args []any, targets .
 // Savepoints is a transaction that wraps each call in a savepoint, so that a failure rolls back only that call.
 type Savepoints struct{ pgx.Tx }
 
-// run is Run with a savepoint, in one round trip.
+// run executes the statements inside a savepoint, in one round trip, and rolls back to the savepoint if one fails.
 func (s Savepoints) run(ctx context.Context, statements []Statement) error {
 	batch := &pgx.Batch{}
 	batch.Queue("savepoint change")

@@ -29,7 +29,7 @@ type Traces struct {
 
 	mu         sync.Mutex
 	publishers map[eventstore.Receipt]trace.SpanContext // publish span of each message in flight
-	receipts   []eventstore.Receipt                     // keys of publishers, the oldest first
+	receipts   []eventstore.Receipt                     // keys of the publishers map, oldest first
 }
 
 // NewTraces makes a Traces.

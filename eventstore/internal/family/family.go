@@ -73,7 +73,7 @@ func named(e *wire.Event) []domain.MessageID {
 	return e.Messages
 }
 
-// Concerns reports whether an event names a member, or has the settings of a member's channel.
+// Concerns reports whether an event refers to a message in the family, or declares or alters such a message's channel.
 func (f *Family) Concerns(e *wire.Event) bool {
 	here := f.channels[e.Channel]
 	if e.Kind == "channel.declared" || e.Kind == "channel.altered" {

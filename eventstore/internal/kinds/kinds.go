@@ -19,7 +19,7 @@ type Row struct {
 	Is   Role
 
 	State    State  // the messages' state after the event, as in leat.effects
-	Attempts int    // change of the messages' attempt count, or Restart
+	Attempts int    // amount added to the messages' attempt count; Restart resets the count
 	Counter  string // the column of leat.channel_minutes that counts the event's messages
 
 	// Personal data: the parts of the event that hold message data, which an erasure must remove.

@@ -12,8 +12,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// This file says which values an erasure leaves behind. It has to accept what package erasure plans, and what every
-// release has written.
+// This file recognizes the placeholder values that an erasure leaves in events. It must accept the results of all edits
+// that package erasure makes, in this and every earlier release.
 
 // erasedText is the placeholder for an erased text field that must not be empty.
 const erasedText = "erased"
@@ -80,7 +80,8 @@ func dataLooksErased(e *wire.Event, data map[string]any) bool {
 	}
 }
 
-// blanked reports whether an erasure has replaced one of the texts of an event, and the others are empty.
+// blanked reports whether at least one of an event's free-text fields holds the erasure placeholder, and the others are
+// empty.
 func blanked(e *wire.Event, data map[string]any) (replaced bool) {
 	for _, name := range kinds.Of(domain.Kind(e.Kind)).Texts {
 		switch data[name] {

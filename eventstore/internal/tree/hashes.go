@@ -19,7 +19,7 @@ const (
 	maxLevel   = 61
 )
 
-// ErrMismatch is the error for events or hashes that do not have the root of their segment.
+// ErrMismatch means that events or stored hashes do not reproduce their Merkle tree segment's root hash.
 var ErrMismatch = errors.New("the events do not have the root hash that was sealed")
 
 type leaf struct {
@@ -40,7 +40,8 @@ func subtrees(low, high int64, top int) iter.Seq2[int, int64] {
 	}
 }
 
-// node returns the hash of a subtree that ends in the segment. It prefers leaves to stored hashes.
+// node returns the hash of a Merkle subtree that ends in the segment. It computes it from the given leaves where
+// possible, and uses stored hashes for the rest.
 func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 	if err := s.decodeNodes(); err != nil {
 		return tlog.Hash{}, err
@@ -109,7 +110,7 @@ func (s *Segment) ReadHashes(indexes []int64) (hashes []tlog.Hash, err error) {
 	return hashes, nil
 }
 
-// RootAt computes the root of the tree with a size from First to Size.
+// RootAt computes the root that the Merkle tree had at the given size, which must be between s.First and s.Size.
 func (s *Segment) RootAt(size int64) (domain.Digest, error) {
 	root, err := tlog.TreeHash(size, s)
 	return domain.Digest(root), err
@@ -121,8 +122,8 @@ func (s *Segment) Continues(size int64, root domain.Digest) bool {
 	return s.First == size && err == nil && (size == 0 || before == root)
 }
 
-// Check compares the root with the events that Hash has seen, and with the stored hashes. It
-// forgets the events.
+// Check verifies that both the events passed to Hash and the stored subtree hashes reproduce the segment's Merkle root.
+// It discards the state that Hash accumulated.
 func (s *Segment) Check() error {
 	partial := int64(len(s.leaves)) < s.Events()
 	computed, err := s.RootAt(s.Size)
@@ -136,7 +137,7 @@ func (s *Segment) Check() error {
 	if err := s.checkStored(); err != nil || s.Events() < s.Size-s.First {
 		return err
 	}
-	for level, n := range subtrees(s.First, s.Size, maxLevel) { // a stored subtree hash would mask wrong hashes below it
+	for level, n := range subtrees(s.First, s.Size, maxLevel) { // recheck without the upper hashes, which could mask wrong ones below them
 		if level > groupLevel {
 			delete(s.nodes, tlog.StoredHashIndex(level, n))
 		}
@@ -151,7 +152,7 @@ func (s *Segment) checkStored() error {
 	return nil
 }
 
-// nodesFor returns the hashes to store if only the events at some offsets remain.
+// nodesFor returns the Merkle subtree hashes that must be stored if only the events at the given leaf offsets are kept.
 func (s *Segment) nodesFor(offsets []int64) (nodes map[int64]tlog.Hash, err error) {
 	nodes = map[int64]tlog.Hash{}
 	var visit func(level int, n int64)
@@ -195,8 +196,8 @@ func (s *Segment) decodeNodes() error {
 		if index += int64(step); step > 1<<62 || index > 1<<62 {
 			return ErrDamaged
 		}
-		// A stored hash that straddles the segment's start would let the root verify without covering the preceding
-		// tree.
+		// Reject a stored hash whose subtree straddles the segment's start. It would let the root verify without
+		// covering the preceding tree.
 		if level, n := tlog.SplitStoredHashIndex(index); n<<level < s.First && (n+1)<<level > s.First {
 			return ErrDamaged
 		}

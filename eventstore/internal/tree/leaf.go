@@ -130,7 +130,8 @@ func appendTime(b []byte, t *time.Time) []byte {
 	return appendNumbers(append(b, 1), t.UnixMicro())
 }
 
-// Into undoes ValuesOf for an event that has no fields.
+// Into sets the payload, routing key, headers, data and content type of an event that lacks them. It is the inverse of
+// ValuesOf.
 func (v *Values) Into(e *wire.Event) {
 	e.Headers, e.Data, e.ContentType = v[Headers], v[Data], string(v[ContentType])
 	if v[RoutingKey] != nil {

@@ -12,7 +12,7 @@ import (
 type Rewrite struct {
 	Position domain.Position `json:"position"`
 	Field    string          `json:"field"`
-	Sealed   domain.Digest   `json:"sealed,omitzero"` // the original commitment, which the leaf contains
+	Sealed   domain.Digest   `json:"sealed,omitzero"` // salted hash of the original value, as in the Merkle leaf
 	Now      domain.Digest   `json:"now,omitzero"`
 
 	Event domain.Position `json:"-"` // the log.resealed event that records this rewrite, if known
@@ -56,7 +56,7 @@ func (s *Segment) unwind(position domain.Position, c *Commitments) {
 	}
 }
 
-// Current returns the commitments to the current values of an event, or false if the segment lacks it.
+// Current returns the salted hashes of an event's current field values, or false if the event is not in the segment.
 func (s *Segment) Current(e *wire.Event) (Commitments, bool) {
 	index, member := s.Index(e.Position)
 	if !member {
@@ -65,8 +65,9 @@ func (s *Segment) Current(e *wire.Event) (Commitments, bool) {
 	return s.commit(index, e), true
 }
 
-// Redact compares an event with an earlier result of Current. For each changed field, it destroys the
-// salt, draws another one, and adds to Rewrites. Call SaveSalts after the last event.
+// Redact records an erasure's changes to an event, by comparing its fields with the salted hashes that Current returned
+// beforehand. For each changed field, it destroys the old salt, picks a new one if a value remains, and appends to
+// Rewrites. Call SaveSalts after the last event.
 func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 	index, _ := s.Index(e.Position)
 	sealed, after := before, s.commit(index, e)
@@ -105,5 +106,5 @@ func (s *Segment) nextSalt(offset int64, field int, e *wire.Event) Salt {
 	return randomSalt()
 }
 
-// SaveSalts updates Stored after Redact.
+// SaveSalts encodes the in-memory salts into s.Salts for storage. Call it after Redact, which changes them.
 func (s *Segment) SaveSalts() { s.Salts = s.salts.encode() }

@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// Salt hides a value in its commitment.
+// Salt is hashed together with a value, so that the value cannot be guessed from the hash (its commitment).
 type Salt [16]byte
 
 // MaxLeaves is the maximum number of events in a segment.
@@ -22,9 +22,10 @@ const (
 	seedSize  = 4 + len(Salt{}) // stored size of a node number and its seed
 )
 
-// salts is a puncturable pseudorandom function (a GGM tree). The halves of the SHA-256 of a seed are
-// the seeds of its children, and the salts are the leaves. Node 1 is the root, and node n has the
-// children 2n and 2n+1. To destroy a salt, its stored ancestor gives way to the siblings of its path.
+// salts derives many salts from one seed, yet lets each be destroyed individually: it is a puncturable pseudorandom
+// function (a GGM tree). The two halves of a seed's SHA-256 are its children's seeds, and the leaves are the salts.
+// Node 1 is the root, and node n has the children 2n and 2n+1. To destroy a salt, its stored ancestor is replaced by
+// the siblings of the nodes on the path down to that salt.
 type salts struct {
 	seeds map[uint32]Salt
 	// Caches the most recently derived children on each level, because events are processed in order.

@@ -195,8 +195,8 @@ func (s *Segment) Group(index int64) (positions []domain.Position) {
 	return positions
 }
 
-// Hash returns the leaf hash of an event, or false if the segment lacks it. From now on, the
-// segment's hashes are computed from this event. Events must come in order.
+// Hash returns an event's Merkle leaf hash, or false if the event is not in the segment. The segment remembers the
+// leaf, and from then on uses it in preference to stored hashes. Events must be passed in log order.
 func (s *Segment) Hash(e *wire.Event) (tlog.Hash, bool) {
 	index, member := s.Index(e.Position)
 	if n := len(s.leaves); !member || n > 0 && s.leaves[n-1].index >= index {
@@ -215,7 +215,7 @@ func (s *Segment) hashAt(index int64, e *wire.Event) tlog.Hash {
 	return hash
 }
 
-// Forget undoes all calls of Hash.
+// Forget discards the leaves and other state that calls to Hash have accumulated.
 func (s *Segment) Forget() { s.leaves, s.claims, s.stranger = nil, nil, 0 }
 
 // Salt returns the current salt of a field.
@@ -224,7 +224,7 @@ func (s *Segment) Salt(index int64, field int) Salt {
 	return salt
 }
 
-// commit returns the commitments to the current values of an event.
+// commit returns the salted hashes (commitments) of an event's current field values.
 func (s *Segment) commit(index int64, e *wire.Event) (c Commitments) {
 	for field, value := range ValuesOf(e) {
 		if value != nil {
@@ -234,8 +234,8 @@ func (s *Segment) commit(index int64, e *wire.Event) (c Commitments) {
 	return c
 }
 
-// Prune reduces the segment to the data needed to prove the kept events and the events of later segments. Hash must
-// have been called for the Group of each kept event.
+// Prune reduces the segment to the data needed to prove the kept events and the events of later segments. The caller
+// must first call Hash for every event in the same leaf group (see Group) as a kept event.
 func (s *Segment) Prune(keep []domain.Position) error {
 	var offsets []int64
 	kept := Segment{}
@@ -267,7 +267,7 @@ func (s *Segment) Start() domain.Position {
 	return s.runs[0].position
 }
 
-// Segments are segments in order.
+// Segments is a list of Merkle tree segments, sorted by log position.
 type Segments []*Segment
 
 // At returns the segment whose range has a position, or nil.

@@ -9,8 +9,9 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Claim asserts that an erasure gave a field its current value. The leaf would then verify for any value, so a verifier
-// must also Check the claim, and find the matching erasure with Erasures.
+// Claim asserts that an erasure gave an event field its current value. The Merkle leaf covers only the original value,
+// so it cannot confirm the new one. A verifier must therefore also call Check, and find the matching erasure with
+// Erasures.
 type Claim struct {
 	Rewrite
 	Index   int             // index of the field in the leaf
@@ -33,7 +34,7 @@ func (s *Segment) Claims(e *wire.Event, c *Commitments) (claims []Claim) {
 	return claims
 }
 
-// Check returns an error if no erasure produces the value.
+// Check returns an error if the rewritten field holds a value that no erasure could have written.
 func (c *Claim) Check() error {
 	if c.possible {
 		return nil
@@ -68,7 +69,8 @@ func (s *Segment) Verify() ([]Claim, error) {
 // Begun reports whether Hash has seen an event.
 func (s *Segment) Begun() bool { return len(s.leaves) > 0 || s.stranger > 0 }
 
-// Follows reports whether the segment begins at the end of a tree, and its root covers that tree.
+// Follows reports whether the segment extends the Merkle tree exactly where the given earlier segment ends, and its
+// root covers that earlier tree.
 func (s *Segment) Follows(before *Stored) bool {
 	return s.From > before.To && s.To >= s.From && s.Continues(before.Size, before.Root) && s.checkStored() == nil
 }
@@ -141,8 +143,9 @@ func fieldsOf(op string) []int {
 	}
 }
 
-// Account returns the erasure that explains a claim, or 0. A published message and its erasure must refer to each
-// other. For other events, an erasure must list an edit of the field that no earlier rewrite has already used.
+// Account returns the position of the message.erased event that explains a rewritten field, or 0. A published message
+// and its erasure must refer to each other. For other events, the erasure must list an edit of the field that no
+// earlier rewrite has already used.
 func (x *Erasures) Account(c *Claim) domain.Position {
 	if c.Marker > c.Position && x.messages[[2]domain.Position{c.Position, c.Marker}] {
 		return c.Marker

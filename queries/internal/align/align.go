@@ -1,8 +1,10 @@
-// Package align compares a replication point with the offsets that its read model has stored in another database. If the point
-// has passed a message that the read model lacks, it has to go back. If it has another number of partitions, the offsets are converted.
+// Package align compares a replication point with the offsets that its read model has stored in another database. If
+// the point is past a message that the read model lacks, the point must be rewound. If the number of partitions has
+// changed, the stored offsets are converted.
 //
-// Other projectors may be at work, so a verdict relies on a row, or changes it, only after the caller has locked it. The caller
-// repeats the request until the result names no rows to lock.
+// Other projectors may be updating those offsets concurrently. So before relying on or changing a row of the offsets
+// table, the comparison asks the caller to lock it. The caller repeats the request until the result names no rows to
+// lock.
 package align
 
 import (
@@ -23,7 +25,8 @@ const (
 	nothing       eventstore.Offset = -1
 )
 
-// Result is the outcome of Compare. queries.PointAlignment documents its fields.
+// Result is the outcome of comparing a replication point with its read model: the response for the client, the offset
+// to reset the point to (nil if none), and the point's generation at that time.
 type Result struct {
 	Response   domain.Alignment
 	ResetTo    *eventstore.Offset
@@ -85,7 +88,7 @@ type gap struct{ low, high eventstore.Offset }
 // checkRow returns the negative partition number under which the offsets table records a partition's last check.
 func checkRow(partition int) int { return -1 - partition }
 
-// row returns a stored row, or the values of a new one.
+// row returns the read model's stored offset for partition number n, or a placeholder with offset -1 if it has none.
 func (a *aligner) row(n int) domain.StoredOffset {
 	if i := slices.IndexFunc(a.request.Offsets, func(row domain.StoredOffset) bool { return row.Partition == n }); i >= 0 {
 		return a.request.Offsets[i]
@@ -107,7 +110,8 @@ func (a *aligner) complete(partition int) eventstore.Offset {
 	return next
 }
 
-// lock returns the rows to lock for the next request, or nil if the caller has locked these already.
+// lock returns the rows of the read model's offsets table that the client must lock before repeating its request, or
+// nil if it already holds locks on all the given rows.
 func (a *aligner) lock(rows ...int) []int {
 	if !slices.ContainsFunc(rows, func(n int) bool { return !slices.Contains(a.request.Locked, n) }) {
 		return nil
@@ -115,8 +119,9 @@ func (a *aligner) lock(rows ...int) []int {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(rows, a.request.Locked))))
 }
 
-// gaps returns, for each partition, the range from the read model's stored offset to where the point or the caller is
-// now. due lists the partitions whose check has to be recorded.
+// gaps returns, for each partition, the offsets that the read model may have missed: from its stored offset up to the
+// replication point's cursor or the caller's next offset, whichever is higher. due lists the partitions for which the
+// result of checking that range must be stored.
 func (a *aligner) gaps() (gaps []gap, due []int) {
 	for partition, cursor := range a.Cursors {
 		g, last := gap{a.complete(partition), cursor}, a.row(checkRow(partition))
@@ -188,8 +193,9 @@ func (a *aligner) rewind(found finding) domain.Alignment {
 	return domain.Alignment{Discard: true, Warning: warning}
 }
 
-// repartition converts offsets that were stored for another number of partitions. Keys move between partitions, so the read
-// model must have every message up to its newest one.
+// repartition converts a read model's stored offsets after the number of partitions has changed. Routing keys then hash
+// to different partitions, so the conversion is safe only if the read model has applied every message up to its highest
+// offset.
 func (a *aligner) repartition(ctx context.Context, before int) (result domain.Alignment, err error) {
 	now := len(a.Cursors)
 	for partition := range max(before, now) {
@@ -239,9 +245,10 @@ func (a *aligner) newest() domain.StoredOffset {
 	return slices.MaxFunc(a.applied, func(x, y domain.StoredOffset) int { return cmp.Compare(x.Offset, y.Offset) })
 }
 
-// storedPartitions returns the partition count with which the read model's offsets were stored. The first check records
-// it. Until then, it is assumed to be the point's current count, unless the offsets fit a deleted point of the same
-// name, and the current point either does not fit them or has not passed them.
+// storedPartitions returns the partition count under which the read model's offsets were stored. The first alignment
+// check records this count. Before that, it is inferred: a count fits if the applied messages' keys hash to their
+// stored partitions. The point's current count is preferred. The count of a deleted point with the same name wins if it
+// fits, and the current point either does not fit or has passed none of the stored offsets.
 func (a *aligner) storedPartitions(ctx context.Context) (int, error) {
 	if recorded := a.row(checkRow(0)).MessageID; recorded != 0 {
 		return int(recorded), nil

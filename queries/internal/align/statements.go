@@ -22,7 +22,8 @@ cross join lateral (
     left join lateral leat_core.stream_messages(p.channel_id, least(o.place, s.end_offset - 1), 1) m on true
 ) a`
 
-// pointState is a point, and the messages that its stream has at the applied offsets.
+// pointState holds a replication point's cursors, and the IDs and routing keys of the stream's messages at the offsets
+// that the read model reports as applied.
 type pointState struct {
 	Channel    eventstore.ChannelID
 	Generation eventstore.Position
@@ -70,7 +71,7 @@ where d.point = $2`
 type pointHistory struct {
 	Created    eventstore.Offset // the offset at which the point was created
 	Placed     eventstore.Offset // the offset set by the point's creation or latest reset
-	Partitions int               // partition count of the last deleted point whose count differed; 0 if none
+	Partitions int               // latest different partition count of a deleted point with this name; 0 if none
 	Fitting    []int             // partition counts under which all known applied keys hash to their stored partitions
 }
 

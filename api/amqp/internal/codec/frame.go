@@ -74,7 +74,8 @@ func (r *Reader) Waiting() bool {
 	return err == nil && (size == 0 || r.end-r.begin < size)
 }
 
-// CutShort reports whether Next has to read, and the last read has ended only because the small buffer was full.
+// CutShort reports whether the next frame is incomplete and the last read filled the small buffer used during low
+// traffic. If so, more data may already be waiting.
 func (r *Reader) CutShort() bool {
 	return r.end == len(r.small) && len(r.buffer) == len(r.small) && r.Waiting()
 }
@@ -140,7 +141,7 @@ func begin(b []byte, kind uint8, channel uint16) []byte {
 	return append(b, 0, 0, 0, 0)
 }
 
-// end completes the frame that starts at index place.
+// end completes the frame that starts at b[place], by filling in its size and appending the frame-end byte.
 func end(b []byte, place int) []byte {
 	binary.BigEndian.PutUint32(b[place+3:], uint32(len(b)-place-frameHead))
 	return append(b, frameEnd)

@@ -21,8 +21,8 @@ const (
 	allFlags        uint16 = 0xfffc
 )
 
-// fields reads or writes the properties. It calls has for each in order, to learn whether it is present. When writing,
-// that may depend on the value.
+// fields encodes or decodes the properties in wire order, skipping those that the has callback reports as absent. The
+// callback is told whether the property has a value, which may decide its presence when encoding.
 func (p *Properties) fields(c *coder, has func(set bool) bool) {
 	text := func(v *string) {
 		if has(*v != "") {

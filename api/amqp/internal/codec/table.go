@@ -42,7 +42,7 @@ func (t *Table) Delete(name string) {
 	*t = slices.DeleteFunc(*t, func(f Field) bool { return f.Name == name })
 }
 
-// Set replaces the fields with a name by one.
+// Set adds a field, replacing all existing fields with that name.
 func (t *Table) Set(name string, value any) {
 	t.Delete(name)
 	*t = append(*t, Field{name, value})

@@ -66,13 +66,14 @@ func (c *call) how() commands.ConfigureRequest {
 // refresh makes a change to users or virtual hosts take effect on this broker immediately.
 func (c *call) refresh() { _ = c.Access.Refresh(c.r.Context()) } // Refresh logs the error, and is retried
 
-// amend applies what edit derives from the current configuration, in one transaction.
+// amend passes the current configuration to the edit callback and applies the changes that it returns, in one
+// transaction.
 func (c *call) amend(edit func(current spec.Configuration) (spec.Configuration, error)) error {
 	defer c.refresh()
 	return c.Commands.Amend(c.r.Context(), c.how(), edit)
 }
 
-// amendVHost decodes the body, and then edits the virtual host of the path.
+// amendVHost decodes the request body, and then applies edit to the virtual host named in the URL path.
 func (c *call) amendVHost(request any, edit func(v *spec.VHostSpec) error) error {
 	if err := c.decode(request); err != nil {
 		return err
@@ -170,6 +171,6 @@ func (c *call) importDefinitions() (any, error) {
 	if err != nil || notes == nil {
 		return nil, err
 	}
-	c.Logger.WarnContext(c.r.Context(), "definitions were imported with differences", "notes", notes) // log the notes too, because most tools ignore the response
+	c.Logger.WarnContext(c.r.Context(), "definitions were imported with differences", "notes", notes) // also log these warnings, because most tools ignore the response
 	return object{"notes": notes}, nil
 }

@@ -13,7 +13,8 @@ import (
 
 const maxPageSize = 500
 
-// list responds with the item whose key the path names, or else with the items that the query selects.
+// list responds with the items that the query string selects. If the URL path ends in a name, it instead responds with
+// the one item that has this name in the field given by key.
 func (c *call) list(items []object, key string) (any, error) {
 	if c.name != "" {
 		i := slices.IndexFunc(items, func(o object) bool { return cmp.Or(text(o[key]), "amq.default") == c.name })

@@ -143,7 +143,8 @@ func patterns() map[string]route {
 	return all
 }
 
-// defaultVHost replaces the segment %2F, which http.ServeMux takes for a trailing slash. No name is this long.
+// defaultVHost stands in for the path segment %2F (the virtual host "/"), which http.ServeMux would mistake for a
+// trailing slash. It is longer than any valid name, so it cannot collide with one.
 var defaultVHost = strings.Repeat("~", eventstore.MaxLabel+1)
 
 // New returns the handler.

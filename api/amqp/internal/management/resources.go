@@ -10,8 +10,8 @@ import (
 	"leat/commands/rabbitmq"
 )
 
-// Topology changes queues, exchanges and bindings for a user in a virtual host, as the methods of AMQP do. Its errors have
-// RabbitMQ's status codes.
+// Topology changes queues, exchanges and bindings on behalf of a user in a virtual host, with the same semantics as the
+// AMQP methods. Its errors carry RabbitMQ's status codes.
 type Topology interface {
 	Declare(at rabbitmq.Address, r rabbitmq.Resource) (created bool, err error)
 	Delete(at rabbitmq.Address, ifUnused, ifEmpty bool) error
@@ -21,8 +21,8 @@ type Topology interface {
 	Unbind(b rabbitmq.Binding) error
 }
 
-// change returns the Topology for the request. A change can take several commands, so it is not cancelled if the client
-// disconnects.
+// change returns the Topology through which the request modifies queues, exchanges and bindings. A modification can
+// take several commands, so it is not cancelled if the client disconnects.
 func (c *call) change() Topology {
 	return c.Direct(context.WithoutCancel(c.r.Context()), c.identity, c.actor(), c.vhost)
 }

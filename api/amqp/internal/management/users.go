@@ -25,8 +25,9 @@ func (c *call) users() (any, error) {
 	return c.list(items, "name")
 }
 
-// putUser sets the password, or removes it if the body has none. Only the tag administrator has an effect: the role auditor
-// can read messages, and so would give more than the tag monitoring does.
+// putUser creates or updates a user. It sets the password, or removes it if the request body has none. Of RabbitMQ's
+// user tags, only "administrator" has an effect. "monitoring" is not mapped to Leat's auditor role, because that role
+// could also read messages.
 func (c *call) putUser() (any, error) {
 	var r struct {
 		rabbitmq.UserDefinition

@@ -129,7 +129,8 @@ var odd = []func() error{
 	func() error { return client.RetryAfter(-time.Second, errors.New("yesterday")) },
 }
 
-// once fails inside the inbox transaction on the first attempt, and after its commit on the second.
+// once is a test handler that uses the inbox for exactly-once processing. It deliberately fails inside the inbox
+// transaction on the first attempt, and after the commit on the second.
 func (j *job) once(ctx context.Context, d api.Delivery) error {
 	conn, err := pgx.Connect(ctx, j.Database)
 	if err != nil {

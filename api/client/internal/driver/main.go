@@ -1,5 +1,5 @@
-// Command driver runs one job of the contract's scenarios with the Go client. python/tests/test_contract.py
-// describes the jobs.
+// Command driver runs the Go client for the contract tests that all clients share. Each run performs one job, such as
+// publishing or consuming. python/tests/test_contract.py describes the jobs.
 package main
 
 import (

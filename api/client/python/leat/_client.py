@@ -248,7 +248,7 @@ class AsyncClient(EventStore):
         except TimeoutError:
             raise Error("timeout", f"no reply came from {channel} within {timeout:g} s", uncertain=True) from None
         except Error:
-            self._reply_queues.discard(queue)  # the reply queue may have been deleted
+            self._reply_queues.discard(queue)  # it may have been deleted, so redeclare it next time
             raise
 
     async def _declare_replies(self, queue: str) -> None:

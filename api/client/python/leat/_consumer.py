@@ -177,11 +177,12 @@ class Consumer(Reader):
     def _accept(self, frame: DeliveriesFrame) -> None:
         for fields in frame["deliveries"]:
             message, undecodable = read(fields)
-            # After a lost lease, a message may be redelivered while its handler is still running.
+            # Without FIFO, serialize by message id: after a lost lease, a message may be
+            # redelivered while its handler is still running.
             item = Item(message, message.key if self.fifo else str(message.id), undecodable, fields.get("alone", False))
             item.received = self.loop.time()
-            # Part of the lease may be used up, if the network or a suspended process delayed the
-            # frame.
+            # The network or a suspended process may have delayed the frame, so extend at once if
+            # half the lease is gone.
             now, lease = time.time(), 3 * self.extend_every
             item.until = min(now + lease, datetime.fromisoformat(fields["leaseUntil"]).timestamp())
             if item.until < now + lease / 2:

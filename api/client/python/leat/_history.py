@@ -137,7 +137,7 @@ async def load_from_older_broker(client: Transport, stream: str, key: str, snaps
     if snapshot is None:
         return await load_from(client, stream, key, 1)
     last = snapshot.version
-    found = await load_from(client, stream, key, last)  # from the snapshot's version, to see if a restore undid it
+    found = await load_from(client, stream, key, last)  # includes the snapshot's version: a restore may have lost it
     if found.version < last or any(gap["cause"] != "retention" for gap in found.gaps):
         return await load_from(client, stream, key, 1)
     gaps: list[KeyGap] = [{**gap, "from": max(gap["from"], last + 1)} for gap in found.gaps if gap["to"] > last]

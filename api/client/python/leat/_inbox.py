@@ -45,7 +45,7 @@ class Statements:
         if isinstance(message, str | UUID):
             return [str(message)]
         origin = (message.fields or {}).get("originMessageId") or message.id
-        return [str(id) for id in sorted({origin, message.id})]  # both: older clients did not record the origin's id
+        return [str(id) for id in sorted({origin, message.id})]  # older clients stored only message.id, so use both
 
 
 class Inbox(Statements):

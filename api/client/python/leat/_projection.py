@@ -128,7 +128,7 @@ class Projection(Subscription):
         except Interrupted:
             raise
         except Exception as error:
-            self.fail(error)  # stop the projector first, so that the error is not charged to a message
+            self.fail(error)  # stop the projector first, so that no message is blamed for the error
             raise
 
     async def check(self, firsts: Mapping[int, Message], locked: list[int]) -> tuple[Rows, Alignment]:

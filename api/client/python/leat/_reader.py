@@ -353,7 +353,7 @@ class Reader(ABC):
         def call() -> tuple[object, BaseException | None]:
             try:
                 return self.work.handle(argument), None
-            except BaseException as error:  # a future cannot carry StopIteration
+            except BaseException as error:  # return the exception, since a future cannot raise StopIteration
                 return None, error
 
         for item in batch:

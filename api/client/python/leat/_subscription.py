@@ -119,7 +119,7 @@ class Subscription(Reader):
 
     def lose(self, error: Error) -> None:
         self.moved = self.moved or error.code == "point_moved"
-        if self.epoch:  # resume here; with a replication point, the offset only detects a restore that lost it
+        if self.epoch:  # resume here; with a replication point, "from" only detects data lost in a restore
             self.parameters["from"] = self.received
 
     async def is_final(self, error: Error) -> bool:
@@ -127,8 +127,8 @@ class Subscription(Reader):
             return False  # retry without the handover parameter, which older brokers reject
         if error.code != "point_taken" or self.named:
             return await super().is_final(error)
-        # An earlier, dropped connection may have reached the broker late and taken the point from
-        # this one.
+        # Our own earlier, dropped connection may have reached the broker late and taken over the
+        # replication point. So give up only if another member holds the point.
         try:
             point = await self.client.call(
                 "GET", "/v1/streams/{name}/points/{point}", name=self.parameters["name"], point=self.point
@@ -193,7 +193,7 @@ class Subscription(Reader):
         if not self.report_failures:
             return await handle(batch)
         withdrawn = self.withdrawn
-        self.revoked.discard((None, 0))  # an older broker's assignments all look alike, so forget this one
+        self.revoked.discard((None, 0))  # older brokers do not identify assignments: a revocation lasts one batch
         batch = [item for item in batch if tenure(item) not in self.revoked]
         if len(batch) > 1:
             result = await handle(batch)

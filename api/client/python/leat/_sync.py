@@ -73,7 +73,8 @@ class Client:
 
     def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
         """See AsyncClient.publish_tx."""
-        # The connection belongs to the calling thread, and waiting for a lock must not block the client's loop.
+        # Run in the calling thread: it owns the connection, and a lock wait must not block the
+        # client's event loop.
         return execute(tx, publish_statement(self._make(), channel, payload, **options))
 
     def cancel_tx(self, tx: Any, queue: str, key: Key) -> int:
@@ -151,8 +152,9 @@ def end(client: AsyncClient, loop: asyncio.AbstractEventLoop, thread: threading.
 
     async def close() -> None:
         await client.close()
-        # Wait for unfinished calls, such as project closing its database connection after its
-        # subscription has ended. If the event loop stopped first, the calling thread would hang.
+        # Wait for unfinished calls, such as a projector that is closing its database connection
+        # after its subscription has ended. If the event loop stopped first, the calling thread
+        # would hang.
         if calls := [task for task in asyncio.all_tasks() if task.get_name() == CALL]:
             _, late = await asyncio.wait(calls, timeout=1)
             for task in late:

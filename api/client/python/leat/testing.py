@@ -257,7 +257,7 @@ def _start(name: str) -> str:
 
 
 def _stop(process: subprocess.Popen[str]) -> None:
-    with suppress(subprocess.TimeoutExpired):  # a forked child may keep the sandbox's stdin open
+    with suppress(subprocess.TimeoutExpired):  # the sandbox may not exit if a forked child holds its stdin open
         process.communicate(timeout=10)
 
 

@@ -107,7 +107,8 @@ def test_connections_are_cut_at_every_moment(
 
     async def main() -> None:
         async with AsyncClient(broker.url) as direct:
-            # A cut connection counts an attempt for the messages in handlers.
+            # Allow unlimited deliveries, because each cut connection costs the messages being
+            # handled an attempt.
             await direct.declare(
                 queue, mode=mode, policy={"maxDeliveries": 0, "retry": {"baseDelay": "1ms", "maxDelay": "1ms"}}
             )

@@ -26,7 +26,8 @@ interface Runtime {
   process?: { getBuiltinModule?(name: string): { AsyncLocalStorage: new () => Storage } }
 }
 
-// A static import would break browser bundles. Browsers have no AsyncLocalStorage, and thus no automatic causes.
+// Load async_hooks at run time, because a static import would break browser bundles. Browsers have no
+// AsyncLocalStorage, so there the message being handled is not automatically recorded as the cause of a publish.
 const hooks = (globalThis as unknown as Runtime).process?.getBuiltinModule?.('node:async_hooks')
 const storage = hooks && new hooks.AsyncLocalStorage()
 

@@ -85,7 +85,8 @@ export class Client extends EventStore {
   }
 
   private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {
-    // routingKey is the HTTP API's name for key. In untyped code, it would be silently ignored.
+    // Accept routingKey, the HTTP API's name, as an alias of the key option. Otherwise it would be silently ignored
+    // when untyped code passes it.
     const { routingKey } = options as { routingKey?: string }
     const { key = routingKey, dedupId = `${this.id}-${++this.published}`, ...others } = options
     const causedBy = causesOf(this, options.causedBy)

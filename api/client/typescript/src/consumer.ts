@@ -44,7 +44,7 @@ export function atLeastOne(name: string, value: number): void {
 }
 
 const grace = 10_000
-const stallAfter = 100 // pause deliveries after all handlers are busy for this many ms; faster ones keep prefetch
+const stallAfter = 100 // ms for which all handlers must be busy before deliveries, and so prefetching, pause
 const mostReceipts = 500 // maximum receipts per frame
 const settling = 1 // frame id of settlements; extensions use higher ids
 
@@ -288,7 +288,8 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   /** Removes the next batch from the waiting messages. */
   private nextBatch(): Held<T>[] {
-    // After a lost lease, a message may be redelivered while its handler is still running.
+    // Skip a message if a running handler has the same routing key (FIFO) or the same message id. The latter happens
+    // when a lost lease causes a redelivery while the first handler is still running.
     const lane = ({ message }: Held<T>) => (this.fifo ? message.key : message.messageId)
     const busy = new Set(Array.from(this.running.keys(), lane))
     const batch: Held<T>[] = []
@@ -317,7 +318,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
     let outcomes: Settlement[] = []
     try {
-      await undefined // yield, so that start finishes first
+      await undefined // yield, so that start() returns before the handler runs
       this.tellWorking(batch)
       await this.handler(
         batch.map(({ message }) => message),

@@ -92,13 +92,13 @@ function stackOf(error: unknown): string | undefined {
         parts.push(describe(next).reason)
         continue
       }
-      // Only V8 begins a stack with the message.
+      // Prepend the error message if the stack trace lacks it. Only V8 includes it.
       const stack = String(next.stack ?? '')
       parts.push(stack.includes(next.message) && stack !== '' ? stack : `${next}\n${stack}`)
       todo.unshift(...(next instanceof AggregateError ? next.errors : []), ...(next.cause === undefined ? [] : [next.cause]))
     }
   } catch {
-    // Inspecting a thrown value may itself throw.
+    // Inspecting a thrown value may itself throw. Use the part of the stack trace collected so far.
   }
   const bytes = new TextEncoder().encode(parts.join('\ncaused by '))
   const text = (from: number, to?: number) => new TextDecoder().decode(bytes.subarray(from, to))
@@ -110,7 +110,8 @@ function stackOf(error: unknown): string | undefined {
 export function describe(error: unknown): { reason: string; errorClass?: string } {
   try {
     if (error instanceof Error) {
-      // A subclass inherits the name of its parent, unless it sets one.
+      // Use the constructor's name unless the error or its class sets a name. Otherwise a subclass would be reported
+      // under the name that it inherits from its parent.
       const named = Object.hasOwn(error, 'name') || Object.hasOwn(Object.getPrototypeOf(error), 'name')
       const errorClass = storable((!named && error.constructor.name) || error.name)
       return { reason: storable(error.message) || errorClass, errorClass }

@@ -52,8 +52,8 @@ export class Offsets {
   async lock(tx: Database, locked: number[]): Promise<Held> {
     const { table, names } = this
     try {
-      // The shared advisory locks in this query block nobody. They mark the session as a projector's, so that evict can
-      // find it.
+      // The shared advisory locks in this query block nobody. They mark the database session as a projector's, so that
+      // another projector can find and evict it if it stalls.
       await tx.query(
         `select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
         count(pg_advisory_xact_lock_shared(${key}, p)) from unnest($3::integer[]) p`,

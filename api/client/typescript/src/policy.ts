@@ -45,7 +45,7 @@ export class FailurePolicy<T> {
 
   async handle(batch: StreamMessage<T>[]): Promise<void> {
     const withdrawn = this.current.signal
-    this.revoked.delete(tenure({})) // an older broker's assignments look alike, so this may be a new one
+    this.revoked.delete(tenure({})) // older brokers do not identify assignments, so treat each batch as a new one
     const messages = batch.filter((message) => !this.revoked.has(tenure(message)))
     try {
       if (messages.length > 1) {
@@ -57,7 +57,7 @@ export class FailurePolicy<T> {
     }
     for (const message of messages) {
       if (!this.revoked.has(tenure(message)) && !(await this.one(message, withdrawn)) && !withdrawn.aborted) {
-        this.revoked.add(tenure(message)) // skip the rest of this lost assignment: the broker refuses its commits
+        this.revoked.add(tenure(message)) // this reader lost the partition and cannot commit, so skip its other messages
       }
     }
   }

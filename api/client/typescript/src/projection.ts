@@ -247,7 +247,7 @@ export class Projection<T> {
         await this.handler(tx, message)
         held.rows.set(partition, { partition, offset, messageId })
         if (!inTransaction(tx)) {
-          await this.offsets.save(tx, held) // the handler ended the transaction: saves if it committed, fails otherwise
+          await this.offsets.save(tx, held) // the handler ended the transaction; saving the offsets fails unless it committed
         }
       } else if (messageId <= stored.messageId) {
         passed++ // already applied: neither the offset nor the id is newer

@@ -85,7 +85,7 @@ export class TestBroker {
       try {
         return await handler(message, signal)
       } catch (error) {
-        const { name, matcherResult } = Object(error) // Node.js and Vitest set the name, and Jest the result
+        const { name, matcherResult } = Object(error) // failed assertions are marked by name in Node.js and Vitest, by matcherResult in Jest
         if (name === 'AssertionError' || matcherResult) {
           failed ??= error
         }
@@ -111,7 +111,7 @@ export class TestBroker {
   /** Runs a worker in the background. It has to end when the signal aborts, at the end of the test. */
   start(worker: (signal: AbortSignal) => Promise<unknown>): void {
     const { signal } = this.closing
-    // fetch, timers and events end by rejecting when their signal aborts.
+    // A rejection caused by the abort signal is not a failure: that is how fetch, timers and event waits normally stop.
     const stopped = (error?: Error) => signal.aborted && (error === signal.reason || error?.cause === signal.reason)
     this.workers.push(worker(signal).catch((error) => stopped(error) || this.failures.push(error)))
   }

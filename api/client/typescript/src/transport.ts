@@ -114,7 +114,7 @@ export class Transport {
     try {
       cause === undefined ? warn(`leat: ${text}`) : warn(`leat: ${text}`, cause)
     } catch {
-      // A handler may throw a value that cannot be printed.
+      // Drop the warning if logging it fails: a handler may have thrown a value that cannot be printed.
     }
   }
 

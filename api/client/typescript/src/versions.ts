@@ -176,9 +176,9 @@ export class EventStore extends Transport {
         if (error instanceof LeatError && error.uncertain && !dedupId) {
           throw Object.assign(error, { retryable: false }) // a retry could apply the update twice
         }
-        // Do not retry version conflicts that would repeat forever: one at an unchanged version (only some payloads
-        // were duplicates), or one on a different key than was loaded (the key is an object whose JSON differs from its
-        // string form).
+        // Retry only version conflicts, except two kinds that would repeat forever. In one, the version is unchanged,
+        // which happens if only some of the payloads were duplicates. In the other, the conflict is on a different
+        // routing key than was loaded, which happens if the key is an object whose JSON differs from its string form.
         const current = error instanceof LeatError && error.problem?.current
         if (!current || current.version === expectedVersion || current.routingKey !== String(key)) {
           throw error
@@ -251,7 +251,7 @@ export class EventStore extends Transport {
   ): Promise<Schemas['PointOutcome']> {
     const { offset, epoch, lease, generation, reader } = message
     if (offset > 0) {
-      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }) // a point accepts failures only for its next message
+      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }) // commit earlier messages first: a point accepts a failure only for its next message
     }
     try {
       const body = { offset, ...report, lease, generation, reader }

@@ -96,7 +96,7 @@ function Results({ of: request }: { of: Request }) {
     return () => control.abort()
   }, [part])
 
-  // A number may also be the id of a message older than the search range.
+  // If the search text is a number, also look it up as a message id, which may be older than the search range.
   const id = Number(/^\d+$/.exec(request.text ?? '')?.[0])
   const byId = useGet('/v1/messages/{id}', { path: { id }, query: { payload: false } }, { enabled: id > 0 }).data
   const rows = byId && !messages.some((m) => m.messageId === id) ? [byId, ...messages] : messages

@@ -169,7 +169,7 @@ function curl(path: string, body: string, secured: boolean): string {
     secured && '-H "Authorization: Bearer $LEAT_TOKEN"',
     "-H 'Content-Type: application/json'",
   ]
-  // A command line cannot be very long.
+  // Pipe a large body through stdin, because it could exceed the length limit of a command line.
   return body.length > 30_000
     ? `printf %s ${shell(body)} | ${list([...lines, '--data-binary @-'], ' ')}`
     : list([...lines, `-d ${shell(body)}`], ' \\\n  ')

@@ -20,7 +20,7 @@ type Member = Schemas['LineageMessage']
 
 /** A message's history, lineage and available actions. */
 export default function MessagePage() {
-  const path = useParams() as unknown as { id: number } // the broker rejects ids that are not numbers
+  const path = useParams() as unknown as { id: number } // not validated here: the broker rejects a non-numeric id
   const message = useGet('/v1/messages/{id}', { path, query: { payload: false } }, { every: 5 })
   if (!message.data) {
     return (

@@ -47,7 +47,8 @@ export function useHistory(message: Schemas['StoredMessage'], member: Schemas['L
       rest.refetch({ cancelRefetch: false })
     }
   }, [write(message)])
-  // Only the lineage includes the queue's pause events, which may be newer than its other events.
+  // Merge the events from the lineage with the later history pages, and sort them by position. Only the lineage
+  // includes the queue's pause events, and those may be newer than events on the later pages.
   const events = [...(member?.events ?? []), ...(rest.data?.read ?? []), ...(rest.data?.last ?? [])]
   return {
     events: events.sort((a, b) => a.position - b.position),
@@ -70,7 +71,7 @@ function stepsOf(events: Event[]): Step[] {
       last.event = event
       last.times++
     } else if (dataOf(event).cause !== 'redrive') {
-      steps.push({ event, times: 1 }) // omits the copy event of a redrive, which the next event describes
+      steps.push({ event, times: 1 }) // a redrive's copy event is left out, because the event after it reports the redrive
     }
   }
   return steps

@@ -69,7 +69,7 @@ function Throughput() {
       <Response of={stats}>
         {(stats) => {
           const [first] = stats.statistics
-          const size = first ? (Date.parse(first.to) - Date.parse(first.from)) / 1000 : step // the data may still have the previous range's step
+          const size = first ? (Date.parse(first.to) - Date.parse(first.from)) / 1000 : step // take the interval from the data, which may still be for the previous time range
           const { times, values } = overTime(stats, size)
           const rate = (pick: (s: Schemas['Statistics']) => number) =>
             values((s) => (pick(s) * 60_000) / (Date.parse(s.to) - Date.parse(s.from)))

@@ -209,7 +209,7 @@ class Tail {
       case 'closed':
         this.over = frame.code >= 4500
         if (this.over) {
-          refresh() // the session may have ended
+          refresh() // refetch the page's data, to detect whether the login session has ended
         } else {
           this.fault ||= 'The broker is not responding.'
           this.retry()
@@ -280,7 +280,7 @@ function Lines({ channel, filter }: { channel: Channel; filter: { from: string; 
     }
   }, [tail])
 
-  // A stream that was deleted may be there again.
+  // Reconnect an ended feed when the stream's epoch changes, because a deleted stream may have been recreated.
   useEffect(() => {
     if (tail.over) {
       tail.connect()

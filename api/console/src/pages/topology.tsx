@@ -109,7 +109,7 @@ function Picture({ of: graph, flows, wanted, around }: PictureProps) {
   const hidden = new Map(Object.entries(graph.hidden))
   const box = useRef<HTMLElement>(null)
   useEffect(() => {
-    // The search match may be off screen in a large graph.
+    // Scroll to the first search match, which may be off screen in a large graph.
     const [name] = [...nodes.keys()].filter(wanted)
     const { x, y } = name ? places.at(name) : { x: 0, y: 0 }
     box.current?.scrollTo(x * zoom - box.current.clientWidth / 2, y * zoom - box.current.clientHeight / 2)
@@ -197,8 +197,8 @@ interface NodeProps {
   hidden?: number
 }
 
-// A separate component, because Preact gives the SVG namespace to new elements of a component that updates directly
-// inside a foreignObject.
+// This is a separate component to work around Preact: when a component directly inside a foreignObject re-renders, its
+// new HTML elements wrongly get the SVG namespace.
 function NodeLink({ name, channel, lookUp }: Pick<NodeProps, 'name' | 'channel' | 'lookUp'>) {
   const found = useGet('/v1/channels/{name}', { path: { name } }, { every: 10, enabled: lookUp && !channel })
   const { counts, kind = 'channel', type } = channel ?? found.data ?? {}

@@ -81,7 +81,7 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
   const [written, setWritten] = useState(empty)
   const json = isJSON(written.contentType)
   const draft = json ? { ...written, payload: written.payload.trim() } : written
-  // Take an error's line and column from the text as typed, because the draft omits whitespace.
+  // Report a JSON error's line and column in the payload as typed, not in the trimmed copy that is published.
   const noPayload = json && faultOf(draft.payload) ? faultOf(written.payload, 'For a text, change the content type.') : ''
   const noHeaders = draft.headers ? faultOf(draft.headers) : ''
   const field = (name: keyof Draft) => ({

@@ -29,7 +29,7 @@ export function Chart({
   const plot = useRef<uPlot>()
   const data: uPlot.AlignedData = [times, ...series.map((s) => s.values)]
   const shape = series.map((s) => `${s.name} ${s.colour}`).join()
-  const dark = useDark() // a canvas keeps the colours that it was drawn with
+  const dark = useDark() // redraw on a theme change: a canvas does not update its colours itself
 
   useEffect(() => {
     const node = box.current

@@ -51,7 +51,7 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
 function kindOf(event: Event): (typeof kinds)[string] {
   const data = dataOf(event)
   if (event.kind === 'channel.altered' && Object.keys(data).join() === 'paused') {
-    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // the wording for a message's history
+    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // how pausing or resuming the queue is labeled in a message's history
   }
   if (data.snoozed) {
     return ['snoozed', 'by', 'delayed']

@@ -89,7 +89,8 @@ export function Past({ of: channel }: { of: string }) {
         ? find({ channel, kind, until: asOf ?? new Date(now).toISOString(), order: 'desc' })
         : find({ channel, kind, since: after(asOf as string), order: 'asc' }),
   })
-  // This callback does not run once the user has left the page. Stepping past the last event returns to the present.
+  // Pass onSuccess to mutate, so that it does not change the URL after the user has left the page. Stepping past the
+  // last event returns to the present.
   const go = (where: Direction) =>
     step.mutate(where, { onSuccess: (event) => (event || where === 'after') && set('asOf', event?.at) })
   const atFirst = step.isSuccess && step.variables === 'before' && !step.data

@@ -116,7 +116,7 @@ export function HeaderLine({ of }: { of: { headers?: unknown } }) {
 function decode(data: Uint8Array, cut = false): string | undefined {
   try {
     const text = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(data, { stream: cut })
-    // biome-ignore lint/suspicious/noControlCharactersInRegex: this is what makes bytes no text
+    // biome-ignore lint/suspicious/noControlCharactersInRegex: control characters indicate binary data
     return /[\x00-\x08\x0e-\x1f]/.test(text) ? undefined : text
   } catch {
     return undefined

@@ -216,7 +216,7 @@ export async function awaitPlan(of: Schemas['Configuration']): Promise<void> {
   }
   const plan = await queries.fetchQuery(query).catch(({ status }: Refusal) => {
     if (status >= 400 && status < 500 && status !== 429) {
-      return undefined // the command itself reports the error
+      return undefined // ignore the failed preview: applying the change will report the error
     }
     throw new Refusal(0, 'unconfirmed', 'Nothing has changed yet, because the preview could not be loaded.')
   })

@@ -22,8 +22,8 @@ import (
 	"leat/queries"
 )
 
-// tellStory adds to the orders of newAudited: a pause, retries, a dead-letter channel, a redrive, a circuit, a stream, a
-// republish, a name with two channels, and an erasure.
+// tellStory adds a varied history to the test broker's log: a pause, retries, a dead-letter channel, a redrive, a
+// circuit, a stream, a republish, a reused channel name, and an erasure.
 func (a *audited) tellStory() {
 	a.T.Helper()
 	a.Leat("channel", "declare", "graves")
@@ -80,8 +80,8 @@ var searches = [][]string{
 	{"--text", "secret"},
 }
 
-// responses runs the commands that query history, with extra arguments, and returns their output. Searches end at the
-// position to.
+// responses runs the commands that query history, with extra arguments, and returns their output by command line. The
+// "to" argument is the log position at which searches stop.
 func responses(p *clitest.Process, ids []string, to string, more ...string) map[string]string {
 	p.T.Helper()
 	all := map[string]string{}
@@ -100,7 +100,7 @@ func responses(p *clitest.Process, ids []string, to string, more ...string) map[
 	for _, search := range searches {
 		run(append([]string{"find", "-o", "json", "--since", "2000-01-01T00:00:00Z", "--to", to}, search...)...)
 	}
-	// A reconciliation's as-of time and position advance with the log.
+	// Record reconciliation results without their as-of time and position, which change as the log grows.
 	for _, question := range [][]string{{"shop", "graves"}, {"orders", "graves", "--pattern", "bob@example.org"}, {"news", "keyed", "--headers", `{"n":1}`}, {"keyed", "graves"}} {
 		args := slices.Concat([]string{"reconcile", "-o", "json", "--to", to}, question)
 		got := command(p.T.Context(), "", p.Args(append(args, more...)...)...)
@@ -198,7 +198,8 @@ func TestBrokerContinuesIntoItsArchive(t *testing.T) {
 	require.NotContains(t, trace, "shop")
 }
 
-// Recent messages never wait for the archive, and it does not give away what the log has erased.
+// Queries for recent messages never wait for the archive, and the broker does not serve archived data that has been
+// erased from the log.
 func TestArchiveBesideTheLog(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
@@ -214,7 +215,8 @@ func TestArchiveBesideTheLog(t *testing.T) {
 	q := queries.New(a.pool)
 	q.ContinueInto(reader)
 
-	// Both of the reader's slots are taken, so only a query that does not read the archive can succeed.
+	// The archive allows two concurrent reads. Occupy both, so that only a query that does not need the archive can
+	// succeed.
 	require.NoError(t, reader.Read(t.Context(), func(*archive.Snapshot) error {
 		return reader.Read(t.Context(), func(*archive.Snapshot) error {
 			_, err := q.Lineage(t.Context(), recent, queries.LineageFilter{})

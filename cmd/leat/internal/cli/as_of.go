@@ -41,7 +41,7 @@ func (f *asOfFlag) Set(text string) error {
 // Type is the name of the value in --help.
 func (f *asOfFlag) Type() string { return "position|time|age" }
 
-// lookAt makes the call read the state at this moment.
+// lookAt makes the command's queries return the historical state that --as-of selects, if the flag is set.
 func (f *asOfFlag) lookAt(c *call) {
 	if at := f.String(); at != "" {
 		c.broker = c.broker.AsOf(at)

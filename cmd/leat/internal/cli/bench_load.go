@@ -24,7 +24,7 @@ const (
 	benchAhead      = 1000                   // publishers may always be at least this many messages ahead of consumers
 	benchIdle       = 10 * time.Second       // after this time without a message, the other messages count as lost
 	benchPause      = 100 * time.Millisecond // backoff after an error
-	benchAckWait    = 10 * time.Millisecond  // long-poll timeout if the poll carries acks; short, as they count only on return
+	benchAckWait    = 10 * time.Millisecond  // timeout of a poll that also acks; short, as its acks count only once it returns
 	benchDeleteTime = 30 * time.Second       // timeout for deleting the channel
 )
 
@@ -101,7 +101,7 @@ func (l *load) measure(ctx context.Context) (err error) {
 	return l.flow(ctx)
 }
 
-// fill publishes the messages that drain takes.
+// fill publishes the backlog that the benchmark's consumers will then drain.
 func (l *load) fill(ctx context.Context) error {
 	filling := newLoad(l.benchConfig, l.broker)
 	filling.send, filling.duration = l.send, 0
@@ -156,7 +156,7 @@ func (l *load) publishAll(ctx context.Context) {
 	publishers.Wait()
 }
 
-// publishSome is one publisher. It finishes a request that has begun.
+// publishSome runs one publisher's loop. It stops when the second context ends, but lets a request in progress finish.
 func (l *load) publishSome(ctx, until context.Context) {
 	for {
 		n := l.batch
@@ -239,7 +239,8 @@ func (l *load) reserve(ctx context.Context, n int) bool {
 	return ctx.Err() == nil
 }
 
-// release allows n more messages. It never waits, because a message may be delivered twice.
+// release frees n slots in the limit on how far publishers may run ahead of consumers. It never blocks, because
+// redeliveries can free more slots than were taken.
 func (l *load) release(n int) {
 	for range n {
 		select {

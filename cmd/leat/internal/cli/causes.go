@@ -21,8 +21,9 @@ func fingerprint(url string, options client.Options, certificate string) string 
 	return fmt.Sprintf("%x", sum[:8])
 }
 
-// causeEnvironment returns the variable for the command that handles a message. It is empty rather than absent, so that
-// the command does not inherit that of an outer consume.
+// causeEnvironment returns the LEAT_AUTO_CAUSE entry for the --exec command, which makes this message the cause of
+// whatever the command publishes. If that is disabled or unsupported, the value is empty, to override one inherited
+// from an outer leat consume.
 func (e *consumer) causeEnvironment(d api.Delivery) string {
 	if e.noAutoCause || !e.recordsCauses.Load() {
 		return causeVariable + "="
@@ -64,7 +65,8 @@ func (c *call) nameCauses(values []string) error {
 	return nil
 }
 
-// parseMessageIDs parses at least one id or receipt. Commas separate them, or the line breaks of --field.
+// parseMessageIDs parses a non-empty list of message ids or receipts, separated by commas or whitespace, such as the
+// line breaks in --field output.
 func parseMessageIDs(list string) (ids []eventstore.MessageID, ok bool) {
 	for text := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
 		id, err := parseMessageID(text)

@@ -65,7 +65,7 @@ func verifyChain(ctx context.Context, k keeper, p printer, expect string, limit 
 	if expect != "" {
 		result.Expected = &met
 	}
-	if signed != nil && signed.trust.older != nil && (signed.sinceTo > 0 || signed.trust.since() == 0) { // skip the erasure count if the broker is too old to report sinceTo
+	if signed != nil && signed.trust.older != nil && (signed.sinceTo > 0 || signed.trust.since() == 0) { // count erasures since the older checkpoint, if the broker reports its log position
 		since := slices.DeleteFunc(slices.Sorted(slices.Values(result.erasures)), func(p eventstore.Position) bool { return p <= signed.sinceTo })
 		result.ErasuresSince = new(len(slices.Compact(since)))
 	}

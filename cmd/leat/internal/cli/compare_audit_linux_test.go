@@ -70,7 +70,8 @@ func (a *arena) startAudited(orders int) *contestant {
 	return on
 }
 
-// auditQuery replaces each publish by a query about a random place of the log.
+// auditQuery returns a function for the load generator to call instead of publishing. Each call runs a history query
+// about a randomly chosen message in the log.
 func auditQuery(on *contestant, workload string) sender {
 	return func(ctx context.Context, _ []api.Message) error {
 		sample := on.samples[rand.IntN(len(on.samples))]

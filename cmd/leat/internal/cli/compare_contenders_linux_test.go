@@ -19,7 +19,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// prepare makes the queue or stream of a load at a contender, such as amqp or fifo-release.
+// prepare creates a benchmark's queue or stream on one of the compared systems. The contender argument names the system
+// and its variant, such as "amqp" or "fifo-release".
 func (a *arena) prepare(l *load, workload, contender string) (on *contestant, remove func()) {
 	way, released := strings.CutSuffix(contender, "-release")
 	switch {
@@ -108,7 +109,8 @@ func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove 
 
 const everydayPattern = "order.*.#"
 
-// polledAtOnce follows each publish with a poll and an ack. With carried, the ack goes with the next poll.
+// polledAtOnce returns a sender that follows each publish with a poll and an ack. If carried is true, the ack is
+// piggybacked on the next poll.
 func polledAtOnce(l *load, carried bool) sender {
 	var held []string
 	return func(ctx context.Context, messages []api.Message) error {
@@ -242,7 +244,7 @@ func (a *arena) overSQL(l *load, on *contestant) (remove func()) {
 		)
 		for ctx.Err() == nil {
 			var ids []int64
-			// A cancelled statement would cost the pool its connection.
+			// Ignore cancellation, because cancelling a statement would close its pooled connection.
 			rows, _ := on.pool.Query(context.WithoutCancel(ctx), lease, l.batch) // ForEachRow returns the error
 			_, err := pgx.ForEachRow(rows, []any{&id, &payload}, func() error { ids = append(ids, id); return nil })
 			if err == nil && len(ids) > 0 {

@@ -46,7 +46,8 @@ var workloads = []workload{
 	{"append-8", "append with a version, 8 writers", benchConfig{work: benchPublish, workers: 8, batch: 1}},
 	{"append-64", "append with a version, 64 writers", benchConfig{work: benchPublish, workers: 64, batch: 1}},
 	{"load", "load a key of 20 events", benchConfig{work: benchPublish, workers: 1, batch: 1}},
-	// Subscriptions come late, because a broker goes on decoding the WAL for a minute after its last reader.
+	// Run the stream workloads late: a broker keeps decoding the WAL for a minute after its last subscriber leaves,
+	// which would skew later measurements.
 	{"stream-1", "stream with 10 points, singly", benchConfig{work: benchStream, workers: 1, batch: 1, subscribers: 10, points: true}},
 	{"stream-100", "stream with 10 points, by 100", benchConfig{work: benchStream, workers: 1, batch: 100, subscribers: 10, points: true}},
 	{"audit-queue", "a queue at a past moment", benchConfig{work: benchPublish, workers: 1, batch: 1}},
@@ -137,7 +138,8 @@ func BenchmarkCompare(b *testing.B) {
 	writeComparison(b, rows, results)
 }
 
-// turn measures one contender for a while. If the time is too short for a single message, it takes longer.
+// turn benchmarks one of the compared systems for the given time. If no message gets through, it doubles the time and
+// tries again.
 func (a *arena) turn(w workload, name string, length time.Duration) figures {
 	for ; ; length *= 2 {
 		if got := a.measure(w, name, length); got[throughput] > 0 {

@@ -33,7 +33,7 @@ func (m measure) format(value float64) string {
 // figures are the throughput, latency and CPU time of one benchmark run, indexed by measure.
 type figures [3]float64
 
-// turns has the figures of each round, by workload and contender.
+// turns holds the benchmark results of each round, keyed by workload and compared system.
 type turns map[[2]string][]figures
 
 // comparison is a row of the table: the ratio of one contender to another in a workload.
@@ -70,7 +70,7 @@ func spreadOf(values []float64) spread {
 	return spread{(values[(n-1)/2] + values[n/2]) / 2, values[0], values[n-1]}
 }
 
-// outcome returns the figures of both contenders, and their ratios within each round.
+// outcome returns the median and range of each compared system's results, and of their per-round ratios.
 func (c comparison) outcome(results turns) (of, to, ratio spread) {
 	var first, second, ratios []float64
 	for i, turn := range results[[2]string{c.workload, c.of}] {
@@ -80,7 +80,8 @@ func (c comparison) outcome(results turns) (of, to, ratio spread) {
 	return spreadOf(first), spreadOf(second), spreadOf(ratios)
 }
 
-// side is 0 if the whole range is better than a bound, 2 if all of it is worse, and 1 otherwise.
+// side compares the range of a measured ratio with bound. It returns 0 if the whole range is better, 2 if it is all
+// worse, and 1 if it includes bound.
 func (c comparison) side(ratio spread, bound float64) int {
 	above, below := ratio.low > bound, ratio.high < bound
 	switch {
@@ -93,7 +94,8 @@ func (c comparison) side(ratio spread, bound float64) int {
 	}
 }
 
-// comparisonTable returns a Markdown table. With aims, it has a last column for the targets.
+// comparisonTable formats benchmark results as a Markdown table. If aims is true, a last column shows each row's target
+// ratio and whether it was met.
 func comparisonTable(rows []comparison, results turns, aims bool) string {
 	var text strings.Builder
 	line := func(cells, aim string) {
@@ -117,7 +119,8 @@ func comparisonTable(rows []comparison, results turns, aims bool) string {
 	return text.String()
 }
 
-// comparisonChart draws each range on a logarithmic axis. Latency and CPU are inverted, so that right is always better.
+// comparisonChart returns an SVG chart of each comparison's ratio and its range, on a logarithmic axis. Latency and CPU
+// are inverted, so that right is always better.
 func comparisonChart(rows []comparison, results turns) string {
 	const width, top, line, middle, doubling = 900, 50, 18, 670, 70
 	height := top + line*len(rows) + 10
@@ -152,7 +155,8 @@ func comparisonChart(rows []comparison, results turns) string {
 // comparisonPlace is the part of the performance page that make compare writes.
 var comparisonPlace = regexp.MustCompile(`(?s)(<!-- make compare: begin -->\n).*(<!-- make compare: end -->)`)
 
-// writeComparison reports all rows. The manual gets neither the aims nor the comparisons with the last release.
+// writeComparison prints and saves the benchmark table and chart. If asked, it also updates the documentation, omitting
+// the target ratios and the comparisons with the previous release.
 func writeComparison(b *testing.B, rows []comparison, results turns) {
 	b.Helper()
 	method := fmt.Sprintf("\nMeasured in %d turns of %s each, on %d cores (%s).\n", *compareTurns, *compareTurn, runtime.NumCPU(), processorName())
@@ -182,7 +186,8 @@ func processorName() string {
 	return runtime.GOARCH
 }
 
-// A row counts as ahead, or as meeting its target, only if its whole range does. Ratios are taken within a round.
+// A benchmark comparison counts as ahead, or as meeting its target, only if it does so in every round. Each ratio
+// compares two results from the same round.
 func TestComparisonVerdicts(t *testing.T) {
 	t.Parallel()
 	results := turns{

@@ -162,7 +162,8 @@ func cpuTime(b *testing.B, roots ...int) (total time.Duration) {
 		children[parent], ended[pid] = append(children[parent], pid), time.Duration(user+system)*10*time.Millisecond
 	}
 	for next := slices.Clone(roots); len(next) > 0; next = append(next[1:], children[next[0]]...) {
-		// This is the clock of clock_getcpuclockid(3). The times in /proc are too coarse for a short turn.
+		// Read the process's CPU clock, with the id that clock_getcpuclockid(3) would return. The CPU times in /proc
+		// are too coarse for a short measurement.
 		var own unix.Timespec
 		if unix.ClockGettime(int32(^next[0]<<3|2), &own) == nil {
 			total += time.Duration(own.Nano()) + ended[next[0]]

@@ -27,7 +27,7 @@ import (
 const (
 	// peerCommitInterval is how often the subscribers of other servers store their position, as Leat does for its own.
 	peerCommitInterval = time.Second
-	// The workloads append and load begin with this many keys, each with this many events.
+	// The "append" and "load" workloads start with entityKeys routing keys of entityEvents events each.
 	entityKeys, entityEvents = 200, 20
 )
 
@@ -192,8 +192,8 @@ func loadOverHTTP(broker *client.Client, stream string) func(context.Context, st
 	}
 }
 
-// withEntities fills the stream of an event-sourced workload. It then replaces each publish by an append with an expected
-// version, or by loading a key.
+// withEntities sets up an event-sourcing workload, and does nothing for others. It fills the stream, then makes the
+// load generator append with an expected version, or load a key's events, instead of publishing.
 func (a *arena) withEntities(l *load, workload string, loadKey func(ctx context.Context, key string) (events int, err error)) {
 	if !eventSourced(workload) {
 		return

@@ -32,7 +32,8 @@ func addAliases(c *cli, root *cobra.Command) {
 
 const successorAnnotation = "successor"
 
-// currentName returns the words of a command after leat. For an alias, they are those of its successor.
+// currentName returns a command's path without "leat", such as "channel show". For a deprecated alias, it returns the
+// path of the replacement.
 func currentName(cmd *cobra.Command) string {
 	if !cmd.HasParent() {
 		return ""
@@ -53,7 +54,7 @@ var benchCases = map[string]string{
 
 const goBenchmarks = "run the Go benchmarks with make bench in a source checkout"
 
-// benchSuite holds the flags of leat bench [case]....
+// benchSuite holds the flags of the deprecated syntax of leat bench, which takes benchmark cases as arguments.
 type benchSuite struct {
 	flags                           *pflag.FlagSet
 	only, via                       []string
@@ -62,7 +63,8 @@ type benchSuite struct {
 	quick                           bool
 }
 
-// addBenchCases runs the former suite whenever the command line has a case or one of its flags.
+// addBenchCases keeps the deprecated syntax of leat bench working: a case argument, such as drain/8x100, or one of the
+// deprecated flags runs the old benchmark suite.
 func addBenchCases(c *cli, bench *cobra.Command) {
 	s := &benchSuite{flags: bench.PersistentFlags()}
 	s.flags.StringSliceVar(&s.only, "only", nil, "")
@@ -110,7 +112,7 @@ func benchArguments(cmd *cobra.Command, args []string) error {
 	return positional(cmd, others)
 }
 
-// run measures the cases on a private broker: the suite never loads the broker at --url.
+// run starts a private broker and runs the given benchmark cases on it. It never puts load on the broker at --url.
 func (s *benchSuite) run(c *cli, cmd *cobra.Command, cases []string) (err error) {
 	if err := s.check(cmd); err != nil {
 		return err
@@ -157,7 +159,8 @@ func (s *benchSuite) check(cmd *cobra.Command) error {
 	return nil
 }
 
-// load translates a case such as drain or drain/8x100.
+// load converts a benchmark case in the deprecated syntax, such as drain or drain/8x100 (8 workers, batches of 100), to
+// a benchConfig.
 func (s *benchSuite) load(cmd *cobra.Command, text string) (config benchConfig, err error) {
 	name, shape, shaped := strings.Cut(text, "/")
 	work, known := benchCases[name]

@@ -148,7 +148,8 @@ func (c *cli) completeName(cmd *cobra.Command, args []string, name string) ([]st
 // lister asks a broker for names.
 type lister func(ctx context.Context, broker *client.Client) (names []string, err error)
 
-// listerOf returns the lister for an argument or a flag, or nil. Consumers and points are those of the channel in args.
+// listerOf returns the function that fetches shell completions for an argument or flag, or nil. It lists consumers and
+// replication points for the channel in args[0].
 func listerOf(name string, args []string) lister {
 	kind, isChannel := channelArguments[name]
 	switch {

@@ -212,7 +212,8 @@ func (p printer) deliveryLine(d api.Delivery) ([]byte, error) {
 	return append(text, '\n'), err
 }
 
-// look prints a message and holds it until the end, so that it is not delivered again at once.
+// look is the handler for --no-ack. It prints a message and keeps it leased until the command exits, so that it is not
+// redelivered immediately.
 func (e *consumer) look(ctx context.Context, d api.Delivery) error {
 	if err := e.print(ctx, d); err != nil {
 		return err
@@ -225,7 +226,8 @@ func (e *consumer) look(ctx context.Context, d api.Delivery) error {
 	return client.ErrRelease
 }
 
-// fifoTimeout is how long --no-ack --count waits for a message of another key.
+// fifoTimeout is how long consume --no-ack --count waits for the next FIFO message before giving up, since the unacked
+// messages block their routing keys.
 const fifoTimeout = 1500 * time.Millisecond
 
 // awaitNext ends the command if no further message arrives, because the held ones block their keys.

@@ -19,7 +19,8 @@ const (
 	keyVariable       = variablePrefix + "CLIENT_KEY"
 )
 
-// tlsConfig reads the files of the variables, or else those of the context. It returns nil if there are none.
+// tlsConfig loads the CA and client certificate files named by the environment variables, falling back to the saved CLI
+// context. It returns nil if none are configured.
 func tlsConfig(saved *savedContext) (*tls.Config, error) {
 	authorities, cert, key := os.Getenv(authorityVariable), os.Getenv(certVariable), os.Getenv(keyVariable)
 	ofAuthorities, ofPair := authorityVariable, certVariable+" and "+keyVariable

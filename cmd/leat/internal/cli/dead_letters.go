@@ -168,7 +168,7 @@ func addChoiceFlags(cmd *cobra.Command) *choiceFlags {
 	return f
 }
 
-// read returns the selection. There must be exactly one.
+// read returns the dead letters that the flags select. Exactly one method must be used: ids, filter flags, or --all.
 func (f *choiceFlags) read(cmd *cobra.Command) (ids []eventstore.MessageID, filter *api.DeadLettersFilter, err error) {
 	filtered := f.withoutKey
 	for _, name := range []string{"key", "reason", "detail", "error-class", "before", "after"} {
@@ -318,7 +318,7 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// soFar adds the number of messages that were processed before the error.
+// soFar wraps err with the number of messages that were processed before the failure, if any.
 func soFar(err error, n int64, verb string) error {
 	if n == 0 {
 		return err

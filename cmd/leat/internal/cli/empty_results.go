@@ -84,7 +84,8 @@ func staysOnlyInQueue(m api.Published) bool {
 	return m.Error == nil && !m.Duplicate && m.Offset == nil && len(m.RoutedTo) == 0
 }
 
-// noteUnroutable warns if the channel is an exchange, to which n messages were published without a copy.
+// noteUnroutable is given the number of published messages that were not routed anywhere. It prints a warning if the
+// channel is an exchange, since no queue or stream then has them.
 func (c *call) noteUnroutable(n int) {
 	if n == 0 {
 		return

@@ -119,7 +119,8 @@ type checked[T any] struct {
 	parse func(text string) (T, error)
 }
 
-// parsed makes a flag for value. text is the default.
+// parsed returns a flag that converts its argument with parse and stores the result in *value. The text parameter is
+// the flag's default.
 func parsed[T any](value *T, text string, parse func(text string) (T, error)) *checked[T] {
 	c := &checked[T]{value: value, parse: parse}
 	if err := c.Set(text); err != nil {

@@ -130,7 +130,7 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 	return c.showErasure(erasure, request, nothing)
 }
 
-// showErasure prints the result. The parameter nothing is the explanation to print if no message matched.
+// showErasure prints the result of an erasure. The last argument is the explanation to print if no message matched.
 func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing string) error {
 	return c.show(result, func(t *table) {
 		if request.DryRun {

@@ -23,7 +23,7 @@ const afterAnyLog = 1<<53 - 1
 // sentMessages is the maximum number of archived messages per request, to stay within the broker's size limit.
 const sentMessages = 100_000
 
-// archiveErasure is an erasure in the log and an archive. Its dry run and its real run have the same plan.
+// archiveErasure erases messages from both the log and an archive. The dry run and the real run share one plan.
 type archiveErasure struct {
 	*call
 	dir       string
@@ -33,8 +33,8 @@ type archiveErasure struct {
 	closed    bool
 }
 
-// planErasure plans an erasure without changing anything. With list, the plan includes the messages' effects even if
-// they are not to be erased. The caller closes the eraser.
+// planErasure plans an erasure without changing anything. If list is true, the plan also lists the messages caused by
+// the selected ones, even if they are not to be erased. The caller must close the result's eraser.
 func (c *call) planErasure(request *api.EraseRequest, dir string, list bool) (*archiveErasure, error) {
 	eraser, err := archive.NewEraser(c.ctx(), erasingLog{archiveSource{c.broker}}, dir)
 	if err != nil {
@@ -65,7 +65,7 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.UnknownField { // an older broker rejects the request's newer fields
 		result, err = a.inLog(request, reason, 0)
 	}
-	if request.DryRun && a.delegated { // omit the broker's note on uncounted archived messages: the plan counts them
+	if request.DryRun && a.delegated { // drop the broker's warning that archived messages are not counted: here they are
 		result.Remains = nil
 	}
 	if err != nil || request.DryRun {
@@ -86,8 +86,8 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 	return result, nil
 }
 
-// inLog erases, or in a dry run counts, the log's messages that the request selects or the plan lists. room is how many
-// of the plan's messages fit into the request itself.
+// inLog erases from the log, or in a dry run counts, the messages that the request selects and those found when
+// planning the archive's erasure. The room argument limits how many of the latter are sent in the request itself.
 func (a *archiveErasure) inLog(request api.EraseRequest, reason string, room int) (result api.Erasure, err error) {
 	var (
 		lost    int64
@@ -173,7 +173,8 @@ func (a *archiveErasure) remains(left archive.Leftovers) (places []api.Remnant) 
 // erasingLog is an archive.ErasingLog that asks a broker over HTTP.
 type erasingLog struct{ archiveSource }
 
-// Erase ignores the actor, because the broker knows the user.
+// Erase asks the broker to erase the given messages and routing keys. It ignores the actor argument, because the broker
+// records the authenticated user.
 func (l erasingLog) Erase(ctx context.Context, _, reason string, ids []eventstore.MessageID, keys []erasure.Key) error {
 	if _, err := l.eraseAll(ctx, ids, reason); err != nil {
 		return err

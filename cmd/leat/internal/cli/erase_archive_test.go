@@ -17,8 +17,9 @@ import (
 	"leat/eventstore/archive"
 )
 
-// correctedTwice returns a complete archive whose first file has Ada's first version. The second file has its two
-// corrections, each with a new key. Retention has kept only the last one, whose key is "third".
+// correctedTwice publishes a message, dead-letters and corrects it twice with new routing keys, and archives the whole
+// log. The first archive file has the original, and the second has both corrections. Retention leaves only the last
+// correction, with the key "third", in the log.
 func correctedTwice(t *testing.T) (a *audited, dir string) {
 	t.Helper()
 	a = newAudited(t, "")
@@ -85,7 +86,8 @@ func (s *oneReceipt) Receipt(ctx context.Context, r eventstore.ArchivedRange) (s
 	return s.archiveSource.Receipt(ctx, r)
 }
 
-// An erasure that the log does not record is completed after an interruption, and verifies only by its signed receipts.
+// An erasure made only in the archive, with no event in the log, can be resumed after an interruption. The archive then
+// passes verification only through the erasure receipts that the broker has signed.
 func TestEraseByReceipts(t *testing.T) {
 	t.Parallel()
 	a, dir := correctedTwice(t)
@@ -109,7 +111,8 @@ func TestEraseByReceipts(t *testing.T) {
 	require.Contains(t, a.Leat("verify", "--archive", dir), "only a receipt confirms")
 	require.Contains(t, a.Exits(exitNothing, "", "verify", "--archive", dir, "--checkpoint", a.older, "-o", "json").Out, "uncheckedReceipts")
 
-	// The log's record of the archive files is no substitute for a message.erased event, even after retention.
+	// Without its erasure receipt, the rewritten archive must fail verification. That the log has recorded the
+	// archive's files does not replace a message.erased event, even after retention.
 	clitest.WriteFile(t, manifest, strings.ReplaceAll(clitest.ReadFile(t, manifest), `"receipt"`, `"other"`))
 	a.Leat("archive", "--to", dir)
 	require.Contains(t, a.verify(exitDifferent, "", "--archive", dir), "was changed")

@@ -25,7 +25,8 @@ type trust struct {
 	older *evidence.Checkpoint
 }
 
-// readTrust takes public keys or files with them, and the file of a checkpoint.
+// readTrust loads the trust anchors for a verification: public keys, each given literally or as a file name, and an
+// older checkpoint from a file.
 func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trust, err error) {
 	for i, key := range keys {
 		if text, err := readInput(cmd, key); err == nil {
@@ -102,7 +103,8 @@ func (c *call) writeProof(id eventstore.MessageID, checkpoint string) error {
 	return c.saveProof(proof, withholding(proof))
 }
 
-// proofTrust reads the older checkpoint for a new proof.
+// proofTrust reads the file with an earlier checkpoint that a new proof must be consistent with. It rejects --field,
+// since a proof is valid only as a whole.
 func (c *call) proofTrust(checkpoint string) (trust, error) {
 	if c.field != nil {
 		return trust{}, wrongUsage(c.cmd, "--field cannot be given with --proof: a proof is only valid as a whole")

@@ -16,7 +16,8 @@ import (
 	"leat/eventstore/archive"
 )
 
-// An index with a valid checksum can still hide events from a trace, so a verification compares it with its file.
+// A forged archive index can have a valid checksum and still hide events from leat trace, so verification compares each
+// index with the events in its archive file.
 func TestForgedIndex(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")

@@ -37,7 +37,8 @@ var unnoticed = map[string]*regexp.Regexp{
 		`|log: \w+ tree_segments\.(checkpoint|channels)|log: change tree_segments\.resealed)$`),
 }
 
-// verdicts collects what has passed a verification.
+// verdicts counts tampering attempts, and fails the test if one passes verification without being a documented
+// limitation.
 type verdicts struct {
 	t     *testing.T
 	tried int
@@ -49,7 +50,8 @@ func (v *verdicts) judge(mutation string, passed bool) {
 	assert.True(v.t, !passed || admitted, "%s passes the verification", mutation)
 }
 
-// Each change of a log, an archive or a proof fails its verification, or the manual says that it does not.
+// Any tampering with a log, an archive or a proof must fail verification, unless docs/guides/audit.md lists it as a
+// known limitation.
 func TestEvidenceUnderMutation(t *testing.T) {
 	t.Parallel()
 	manual := clitest.ReadFile(t, "../../../../docs/guides/audit.md")
@@ -188,7 +190,8 @@ func mutateProofs(v *verdicts, proofs []string, auditor trust) {
 	}
 }
 
-// mutateArchive changes an archive of one file. The manifest always fits the file.
+// mutateArchive tampers with a single-file archive in many ways, and checks whether verification notices. It updates
+// the manifest to match each altered file.
 func mutateArchive(v *verdicts, dir string, auditor trust) {
 	t := v.t
 	manifest, err := archive.Open(dir)
@@ -245,7 +248,7 @@ func mutateArchive(v *verdicts, dir string, auditor trust) {
 	require.True(t, withLines(lines))
 	tree := unpack(name + ".tree")
 	for mutation, mutant := range mutations(tree, "", 5) {
-		if !strings.HasPrefix(mutation, "repeat") || strings.HasSuffix(mutation, "]") { // duplicate JSON members in these files mislead no reader
+		if !strings.HasPrefix(mutation, "repeat") || strings.HasSuffix(mutation, "]") { // skip mutations that duplicate a JSON member: they are harmless in these files
 			v.judge("tree: "+mutation, sample(mutation) && passes(name+".tree", zstd.EncodeTo(nil, mutant)))
 		}
 	}
@@ -257,7 +260,8 @@ func mutateArchive(v *verdicts, dir string, auditor trust) {
 	}
 }
 
-// changedSQL has an expression for each type of column that gives another value than the column $ has.
+// changedSQL maps each column type to an SQL expression that alters a value of that type. $ is a placeholder for the
+// column name.
 var changedSQL = map[string]string{
 	"int8": "coalesce($ + 1, 1)", "int4": "coalesce($ + 1, 1)", "int2": "coalesce($ + 1, 1)", "timestamptz": "coalesce($ + interval '1 us', now())",
 	"text": "coalesce(overlay($ placing '!' from 1), '!')", "bytea": "coalesce(set_byte(nullif($, ''), length($) - 1, get_byte(nullif($, ''), length($) - 1) # 1), 'x')",
@@ -265,7 +269,8 @@ var changedSQL = map[string]string{
 	"event_kind": "'link.deleted'",
 }
 
-// mutateLog changes the rows of the log and of its tree, as the owner of the database can.
+// mutateLog tampers with the rows of the log and its Merkle tree, as the database owner could, and checks whether
+// verification notices.
 func mutateLog(v *verdicts, a *audited, auditor trust) {
 	t, ctx, store := v.t, v.t.Context(), eventstore.New(a.pool)
 	passes := func() bool {

@@ -19,7 +19,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// audited is a broker that signs, with what its auditor has kept.
+// audited is a test broker that signs its log, together with the public key and earlier checkpoint that an auditor
+// would keep.
 type audited struct {
 	*clitest.Process
 	pool       *pgxpool.Pool
@@ -30,8 +31,9 @@ type audited struct {
 	correction    string // id of the correction of Ada's dead letter
 }
 
-// newAudited publishes three orders in one batch, and copies them to a queue. Ada's and Bob's fail together, and Eve's is
-// acked. Ada's is corrected. Then the auditor keeps a checkpoint. fields are further members of each order.
+// newAudited starts a signing broker, and publishes a batch of three orders that are routed to a queue. Ada's and Bob's
+// are dead-lettered together, Eve's is acked, and Ada's is corrected. It then saves a checkpoint, as an auditor would.
+// The fields argument is extra JSON to add to each message.
 func newAudited(t *testing.T, fields string) *audited {
 	t.Helper()
 	a := &audited{dir: t.TempDir()}
@@ -123,7 +125,8 @@ func (a *audited) dropClosed() {
 	}
 }
 
-// verifyAll archives the log, and requires that the log and the archives verify with a number of erasures.
+// verifyAll updates the named archives, then requires that they and the log pass verification and report the given
+// number of erasures since the auditor's checkpoint.
 func (a *audited) verifyAll(erasures int, archives ...string) {
 	a.T.Helper()
 	want := fmt.Sprintf("erasures since that checkpoint: %d", erasures)
@@ -162,7 +165,8 @@ func TestEvidenceOfAFamily(t *testing.T) {
 	a.verifyAll(1, "early")
 }
 
-// Retention keeps a waiting correction without the dead letter that it replaces. Archives may begin before or after that.
+// Proofs still verify when retention keeps a corrected message that is still queued, but drops the dead letter that it
+// replaced. So do archives, whether they were started before or after retention ran.
 func TestEvidenceAfterRetention(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")

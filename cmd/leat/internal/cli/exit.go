@@ -142,7 +142,8 @@ var (
 	passwordAsKeyword   = regexp.MustCompile(`(?i)(password\s*=\s*)('[^']*'|[^\s&"]+)`)
 )
 
-// maskPasswords is for errors that quote an argument, which may be a connection string in the wrong place.
+// maskPasswords hides the passwords of URLs and connection strings in text. Error messages need this because they may
+// quote an argument that is a misplaced connection string.
 func maskPasswords(text string) string {
 	text = passwordInURL.ReplaceAllStringFunc(text, func(found string) string {
 		if mirrorVariableInURL.MatchString(found) {
@@ -172,8 +173,8 @@ func unreachableError(err error) (*net.OpError, bool) {
 	return dial, ok && dial.Op == "dial"
 }
 
-// explain lists the bad items of a request. If there is only one, the message before has
-// described it. Lines are counted from 1, as in editors.
+// explain prints the invalid items of a rejected request. It skips a single item, which the error message has already
+// described. Line numbers start at 1, as in editors.
 func explain(w io.Writer, p *api.Problem, lines bool, next string) {
 	for _, item := range p.Errors {
 		if len(p.Errors) == 1 {

@@ -42,7 +42,8 @@ func selectField(cmd *cobra.Command, name string) (*selection, error) {
 	return nil, first
 }
 
-// check refuses a field that the type of value does not have. It is for commands whose arguments decide between several results.
+// check returns an error if --field names a field that value's type does not have. It is for commands whose result type
+// depends on their arguments.
 func (s *selection) check(value any) error {
 	if s == nil {
 		return nil
@@ -51,8 +52,8 @@ func (s *selection) check(value any) error {
 	return err
 }
 
-// path returns the JSON names that lead to the field in a result of type t. In a list, the fields of the items come
-// first, unless the name begins with a dot.
+// path resolves --field to a path of JSON names in a result of type t. For a list result, the items' fields take
+// precedence over top-level fields, unless the name begins with a dot.
 func (s *selection) path(t reflect.Type) ([]string, error) {
 	t = element(t)
 	name, fromTop := strings.CutPrefix(s.name, ".")

@@ -125,7 +125,8 @@ func headersInLine(c api.Content) string {
 	return strings.Join(pairs, " ")
 }
 
-// when shows the time that matters in the state of a message.
+// when formats the timestamp relevant to a message's state, such as its due time if delayed, or its lease expiry if in
+// flight.
 func when(m api.StoredMessage) string {
 	switch m.State {
 	case "delayed":
@@ -165,7 +166,8 @@ func reasonText(reason, detail, class string) string {
 // tracebacks. Other stack traces begin with it.
 var errorComesLast = regexp.MustCompile(`(?s)(?:^exit status |Traceback \(most recent call last\)).*\n(\S[^\n]*)\s*$`)
 
-// briefReason is reasonText for a list.
+// briefReason returns a message's failure reason, shortened for a table cell. Of a command's stderr or a Python
+// traceback, it keeps only the last line.
 func briefReason(reason, detail, class string) string {
 	if last := errorComesLast.FindStringSubmatch(detail); last != nil {
 		detail = "… " + strings.TrimSpace(last[1])

@@ -14,7 +14,8 @@ import (
 	"leat/eventstore"
 )
 
-// refusingBroker reports a version, or forbids that if it is "". It responds to all other requests with the problem.
+// refusingBroker starts a fake broker and returns its URL. /v1/status returns the given version, or a forbidden error
+// if that is "". All other requests fail with the given problem.
 func refusingBroker(t *testing.T, reported string, problem *api.Problem) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -71,7 +72,8 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	}
 }
 
-// An empty name is mostly a variable that a script has not set. Release 1.2.0 exits with 4 for it.
+// An empty name, usually from an unset shell variable, is reported as an empty argument and not as a broker that is too
+// old. The exit code stays 4, as in release 1.2.0.
 func TestAnEmptyNameIsNotBlamedOnTheBroker(t *testing.T) {
 	t.Parallel()
 	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/channels/. Use /v1/channels.")

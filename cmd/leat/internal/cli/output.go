@@ -91,7 +91,7 @@ func (p printer) show(value any, people func(t *table)) error {
 // foundNo says that a list is empty. It writes to stderr, because programs count the lines on stdout.
 func (p printer) foundNo(items string) { fmt.Fprintln(p.errs, "leat: found no", items) }
 
-// say is like show, for a result that is one sentence.
+// say prints a result as one formatted sentence, or prints value if JSON or --field output is requested.
 func (p printer) say(value any, format string, args ...any) error {
 	return p.show(value, func(t *table) { t.row(fmt.Sprintf(format, args...)) })
 }
@@ -152,7 +152,7 @@ func plain(text string) string {
 
 func notPrintable(r rune) bool { return !unicode.IsPrint(r) }
 
-// orNone is like plain, but shows a placeholder for empty text.
+// orNone returns text in a form that is safe for a terminal, or "-" if it is empty.
 func orNone(text string) string {
 	if text == "" {
 		return none

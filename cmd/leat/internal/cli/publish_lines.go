@@ -34,8 +34,8 @@ type batch struct {
 	faults map[int]string // by index in the batch: why the broker will refuse a payload of --lines, or ""
 }
 
-// lineFormat returns the JSON of the message for a line. If the line is no payload, it returns text that the broker
-// refuses, and the reason.
+// lineFormat converts an input line to a message's JSON. For a line that is not a valid payload, it returns text that
+// the broker will reject, and the reason.
 type lineFormat func(line []byte) (message []byte, fault string)
 
 // total adds up the results of all batches.
@@ -204,7 +204,8 @@ func (b batch) reword(item *api.ProblemItem, index int) {
 	}
 }
 
-// parserText matches the error of a broker of 1.2.0 or earlier, which quotes its parser.
+// parserText matches the invalid-JSON error of brokers up to 1.2.0, so that the CLI can strip the raw parser message
+// from it.
 var parserText = regexp.MustCompile(`^(This is not JSON): .*, at byte (\d+)\.$`)
 
 func (t *total) add(result api.PublishResult) {
@@ -230,8 +231,8 @@ type linesError struct{ *api.Problem }
 
 func (e *linesError) Unwrap() error { return e.Problem }
 
-// locate replaces the index of each item in the batch by its index in the input. Both count
-// from 0, as in every problem.
+// locate rewrites the item indexes in an API error to refer to lines of the whole input instead of this batch. They
+// stay zero-based, as in all API errors.
 func (b batch) locate(p *api.Problem) error {
 	moved := *p
 	moved.Errors = make([]api.ProblemItem, len(p.Errors))

@@ -118,14 +118,16 @@ func (c *call) reconcile(request api.ReconcileRequest) error {
 	return nil
 }
 
-// differenceNames are the names of the lists that differencesOf returns.
+// differenceNames labels the three kinds of discrepancy that reconciliation finds, in the order in which differencesOf
+// returns them.
 var differenceNames = [3]string{"missing", "repeated", "late"}
 
 func differencesOf(r *api.Reconciliation) [3][]api.ReconciledMessage {
 	return [3][]api.ReconciledMessage{r.Missing, r.Repeated, r.Late}
 }
 
-// reconcileTotal is the sum of pages, with the lengths of their lists instead of the lists.
+// reconcileTotal adds up the result pages of a reconciliation. It counts the missing, repeated and late messages
+// instead of keeping them.
 type reconcileTotal struct {
 	api.Reconciliation
 	differences [3]int64
@@ -191,7 +193,8 @@ func (t *reconcileTotal) table(out *table) {
 	out.row("as of", fmt.Sprintf("%s, position %d", cellText(t.AsOf), t.AsOfPosition))
 }
 
-// warn says what was not judged, so that nobody takes a short result for a complete one.
+// warn prints which parts of the log the reconciliation could not check, so that a partial result is not mistaken for a
+// complete one.
 func (t *reconcileTotal) warn(w io.Writer, request *api.ReconcileRequest) {
 	if t.Dropped {
 		fmt.Fprintf(w, "leat: messages before position %d are not checked: retention has dropped them\n", t.From)

@@ -17,13 +17,14 @@ import (
 	"leat/queries"
 )
 
-// The most messages and bytes that one request publishes. The last message may exceed the bytes.
+// Limits on the messages and bytes in one publish request. The last message may take the batch over the byte limit.
 const (
 	archivedBatch      = 1000
 	archivedBatchBytes = 1 << 20
 )
 
-// archivedRepublish publishes messages of an archive. A copy needs its origin in the log, so they become new messages.
+// archivedRepublish republishes messages from an archive. They are published as new messages rather than as copies,
+// because a copy requires its original to be in the log.
 type archivedRepublish struct {
 	*call
 	request *api.RepublishRequest

@@ -24,7 +24,8 @@ func Main(buildVersion string) int {
 	return Run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 }
 
-// Run runs the whole program, except for the process itself, and returns the exit code.
+// Run executes a leat command line with the given streams, and returns the exit code. It leaves signal handling and
+// exiting to the caller.
 func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int {
 	c := &cli{log: errs}
 	cmd := root(c)

@@ -48,8 +48,8 @@ func TestScripts(t *testing.T) {
 	require.False(t, broker.Ended())
 }
 
-// leat runs a command in this process, as a new one takes long to start with the race
-// detector. Its input is the file behind a last "<".
+// leat runs a script's command in this process, because a new process starts slowly under the race detector. Arguments
+// that end in "< file" make that file its stdin.
 func leat(t *testing.T, ts *testscript.TestScript, broker *clitest.Process, args []string) (code int) {
 	t.Helper()
 	input := ""

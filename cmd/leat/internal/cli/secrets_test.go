@@ -106,7 +106,7 @@ func TestBrokerHasNoSecrets(t *testing.T) {
 	require.Contains(t, told.String(), `"databaseUrl":"postgres://`)
 	require.Equal(t, http.StatusBadRequest, ask(http.MethodPost, "/v1/queues/q/poll"))
 
-	// Nobody can connect any more.
+	// Make the database refuse all connections, to check that the resulting errors leak no secrets.
 	address.Path = "/postgres"
 	admin, err := pgx.Connect(t.Context(), address.String())
 	require.NoError(t, err)

@@ -39,7 +39,8 @@ func selectOnce(cmd *cobra.Command, names ...string) {
 	}
 }
 
-// selectors makes flags refuse a second value, and an empty one, which is mostly a variable that was not set.
+// selectors makes the named flags reject a repeated or empty value. An empty value usually comes from an unset shell
+// variable.
 func selectors(cmd *cobra.Command, names ...string) {
 	selectOnce(cmd, names...)
 	for _, name := range names {

@@ -122,8 +122,9 @@ func logKeyCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// keysNamed returns each public key once: under the log's origin name if origin is set, or else under its name in the
-// key file, which is listed first.
+// keysNamed returns each public key once, although the broker may list it under two names. If origin is true, it picks
+// the entry named after the log (the checkpoint's origin line). Otherwise it picks the first entry, which has the name
+// from the key file.
 func keysNamed(last *api.LogCheckpoint, origin bool) (keys []string) {
 	log, _, _ := strings.Cut(last.Checkpoint, "\n")
 	seen := map[string]bool{}

@@ -36,7 +36,8 @@ func translator[T any](parse func(string) (T, error)) func(string) (string, erro
 	}
 }
 
-// acceptSpellings makes the flags of cmd and its subcommands, and so their environment variables, use package literal.
+// acceptSpellings makes the flags of cmd and its subcommands, and their environment variables, accept the alternative
+// notations that package literal parses, such as those for durations.
 func acceptSpellings(cmd *cobra.Command, args []string) {
 	wrap := func(flag *pflag.Flag) {
 		if translate := translatorOf(cmd, flag, args); translate != nil {

@@ -10,7 +10,8 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// Each spelling in braces gives what the first one gives. Most of these values reach the broker as query parameters.
+// Braces in the test cases list alternative spellings of one value, and each must give the same output as the first.
+// Most of these values reach the broker as query parameters.
 func TestOtherSpellings(t *testing.T) {
 	t.Parallel()
 	broker := clitest.Serve(t, "--data", clitest.DataFolder(t))

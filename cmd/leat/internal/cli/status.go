@@ -147,7 +147,7 @@ func configurationText(a *api.Applied) string {
 	return text
 }
 
-// countText shows a number, and the command that shows more of it.
+// countText formats a count of items, with a hint that names the command that lists them.
 func countText(n int64, command string) string {
 	if n == 0 {
 		return none

@@ -110,7 +110,8 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 	return endOfStream(c.ctx(), err, count > 0 && printed >= count)
 }
 
-// endOfStream returns the error of a command that follows a stream or a queue, when it ends.
+// endOfStream decides which error a command reports when it stops following a stream or queue. A closed output pipe is
+// not an error, but cancellation before the command is complete is.
 func endOfStream(ctx context.Context, err error, complete bool) error {
 	switch {
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, io.ErrClosedPipe):

@@ -44,7 +44,7 @@ func (e *escaper) escape(text []byte) []byte {
 	for utf8.FullRune(text) {
 		r, size := utf8.DecodeRune(text)
 		switch text = text[size:]; {
-		case r == '\r': // a raw CR in JSON is white space between tokens, where an escape is invalid
+		case r == '\r': // use a space: in JSON, a raw CR occurs only between tokens, where escapes are invalid
 			safe = append(safe, ' ')
 		case unicode.IsControl(r) && r != '\n' && r != '\t':
 			safe = fmt.Appendf(safe, `\u%04x`, r)
@@ -56,7 +56,8 @@ func (e *escaper) escape(text []byte) []byte {
 	return safe
 }
 
-// unescaped returns the writer behind an escaper, for the output of the user's own programs.
+// unescaped returns w without the wrapper that escapes control characters, so that output from the user's own programs
+// passes through unchanged.
 func unescaped(w io.Writer) io.Writer {
 	if e, ok := w.(*escaper); ok {
 		return e.to

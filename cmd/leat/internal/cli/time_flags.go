@@ -12,20 +12,21 @@ import (
 	"leat/eventstore/literal"
 )
 
-// moment is a flag for a time or an age.
+// moment is a flag that takes an absolute time or a relative one, such as 2h for two hours ago.
 type moment struct {
 	time.Time
 
-	ago time.Duration // the age; 0 if a time was given
+	ago time.Duration // relative value, such as 2h ago; 0 if an absolute time was given
 }
 
-// age returns the age; 0 if a time was given.
+// age returns the flag's relative value, such as 2h for two hours ago, or 0 if an absolute time was given.
 func (m *moment) age() time.Duration { return m.ago }
 
-// countBack computes the time from the age.
+// countBack resolves a relative flag value, such as 2h, to the time that long before now.
 func (m *moment) countBack(now time.Time) { m.Time = now.Add(-m.ago) }
 
-// countBack computes the times of all flags that were given as an age.
+// countBack resolves all time flags that were given as relative values, such as 2h for two hours ago, to absolute
+// times.
 func (c *call) countBack() (err error) {
 	var now time.Time
 	c.cmd.Flags().Visit(func(f *pflag.Flag) {
@@ -105,7 +106,7 @@ func (i *instant) Set(text string) error {
 // Type is the name of the value in --help.
 func (i *instant) Type() string { return "time" }
 
-// optional returns nil without a value.
+// optional returns the flag's time, or nil if it is not set.
 func (i *instant) optional() *time.Time {
 	if i.IsZero() {
 		return nil

@@ -81,8 +81,8 @@ func traceCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// completeHistories adds the events that a lineage leaves out of long histories. After an error, the remaining
-// messages keep their cursors.
+// completeHistories fetches the remaining events of each message whose history was truncated in the lineage response.
+// After an error, the incomplete messages keep their pagination cursors.
 func (c *call) completeHistories(family *api.Lineage) error {
 	for i := range family.Messages {
 		if m := &family.Messages[i]; m.NextEvents != "" {
@@ -333,7 +333,7 @@ func recovered(e api.Event) string {
 func eventReason(e api.Event) string {
 	data, ok := dataOf(e)
 	if !ok {
-		return plain(string(e.Data)) // data of a later version, or of several messages, is shown as it is
+		return plain(string(e.Data)) // show raw data if it is from a newer release or describes several messages
 	}
 	return reasonText(data.Reason, cmp.Or(data.Detail, data.Paused), data.ErrorClass)
 }

@@ -62,7 +62,7 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 	return c.saveProof(proof, withheld)
 }
 
-// otherMessages describes the relatives of a message.
+// otherMessages returns the phrase for n related messages that are neither causes nor effects of the given message.
 func otherMessages(n int, of eventstore.MessageID) string {
 	return fmt.Sprintf("%s that neither led to message %d nor followed from it", quantity(n, "other message"), of)
 }

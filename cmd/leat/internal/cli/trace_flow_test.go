@@ -130,7 +130,8 @@ func TestWhatAFlowProofDisclosesAndLacks(t *testing.T) {
 		"it lacks messages that led to this one: "+job+"\n", "without the mark, the sealed causes still show the gap")
 }
 
-// Whoever has the key can sign a fork of the log. So the checkpoints of a flow's proofs must be shown to extend each other.
+// The proof of a flow (messages connected by causes and copies) may span several signed checkpoints. It must show that
+// each extends the previous one, because the key's holder could also sign a fork of the log.
 func TestFlowProofAcrossSeals(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
@@ -140,7 +141,7 @@ func TestFlowProofAcrossSeals(t *testing.T) {
 	older, err := evidence.ParseCheckpoint(clitest.ReadFile(t, a.older))
 	require.NoError(t, err)
 	own := clitest.Decode[api.Proof](t, []byte(a.proof(a.eve).Out))
-	seals := 2 // seal before the second proof, and before the first consistency proof
+	seals := 2 // grow and seal the log before each of the next two proof requests
 	proof, err := evidence.ProveFlow(&own, []eventstore.MessageID{effect}, func(id eventstore.MessageID, since int64) (*evidence.Proof, error) {
 		if seals--; seals >= 0 {
 			a.Publishf("orders", `{"payload":1}`)
@@ -205,7 +206,7 @@ func mutateFlowProof(t *testing.T, a *audited, text string) {
 	require.Greater(t, refused, 100)
 }
 
-// The environment is that of the process, so this test cannot be parallel.
+// This test sets environment variables, so it cannot run in parallel.
 func TestExecCausesWhatItsCommandPublishes(t *testing.T) {
 	a := newAudited(t, "")
 	a.Sendf("PUT /v1/channels/effects", `{}`)

@@ -99,7 +99,8 @@ func (v *verification) online(ctx context.Context, k keeper, p printer) error {
 }
 
 // refuteCheckpoint returns the error for a signed checkpoint whose root hash matches none of the log's seals (stored
-// hashes). That need not be tampering: in a log without seals, release 1.2.0 signed the events that retention had kept.
+// hashes). That normally means tampering. If the log has no seals and no older checkpoint was given, it is only
+// reported as unsealed, because release 1.2.0 signed the retained events of such logs.
 func refuteCheckpoint(ctx context.Context, k keeper, t trust) error {
 	page, err := k.VerifyLog(ctx, "", "")
 	switch {

@@ -30,7 +30,7 @@ type keeper interface {
 	Close()
 }
 
-// remote uses a running broker.
+// remote runs maintenance commands through a broker's HTTP API, instead of directly on the database.
 type remote struct{ *client.Client }
 
 // Progress returns the progress of a rebuild.
@@ -42,7 +42,7 @@ func (r remote) Progress(ctx context.Context) (done, total int64, err error) {
 	return status.Rebuild.Done, status.Rebuild.Total, nil
 }
 
-// direct uses the database directly.
+// direct runs maintenance commands, such as verify and rebuild, on the database without a broker.
 type direct struct {
 	pool  *pgxpool.Pool
 	views *projections.Views
@@ -123,8 +123,8 @@ func (c *cli) onViews(cmd *cobra.Command, do func(ctx context.Context, k keeper,
 	}
 }
 
-// keeper uses the database if its URL was given. A flag has precedence over an environment
-// variable.
+// keeper connects directly to the database if a database URL was given, and to the broker otherwise. Flags take
+// precedence over environment variables.
 func (c *cli) keeper(cmd *cobra.Command, url string) (keeper, error) {
 	askBroker, askDatabase := cmd.Flags().Changed("url"), cmd.Flags().Changed("database-url")
 	if askBroker && askDatabase {

@@ -27,7 +27,7 @@ func Serve(t *testing.T, flags ...string) *Process {
 	return Go(t, ServeArgs(flags...)...).awaitReady()
 }
 
-// ServeProgram is Serve with the built program.
+// ServeProgram runs leat serve from the built binary as a child process, and waits until it is ready.
 func ServeProgram(t *testing.T, flags ...string) *Process {
 	t.Helper()
 	return Start(t, Program(t), Environ(), ServeArgs(flags...)...).awaitReady()
@@ -75,7 +75,8 @@ func (p *Process) Leat(args ...string) string {
 	return got.Out
 }
 
-// noWarning matches the note about a list without rows, and the progress that a command reports if it takes a few seconds.
+// noWarning matches the stderr lines that tests do not treat as warnings: the notice that a list is empty, and the
+// progress reports of slow commands.
 var noWarning = regexp.MustCompile(`(?m)^(leat: found no [a-z ]+|(erasing|counting): \d+ messages, at position \d+ of \d+)\n`)
 
 // Go starts a command on the broker that keeps running, such as tail.

@@ -53,8 +53,8 @@ func forTests(variable string) bool {
 	return strings.HasPrefix(variable, "LEAT_TEST_") || strings.HasPrefix(variable, "LEAT_RELEASES")
 }
 
-// Environ returns the environment for a process of leat: that of the test, without the variables that only tests read,
-// and with more.
+// Environ returns the environment for a leat child process: the test's own, minus the test-only variables, plus the
+// given NAME=value entries.
 func Environ(more ...string) []string {
 	return append(slices.DeleteFunc(os.Environ(), forTests), more...)
 }

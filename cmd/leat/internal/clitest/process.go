@@ -128,7 +128,7 @@ func (p *Process) Ended() bool {
 	}
 }
 
-// Stop sends a signal to a process from Start, unless it has ended, and returns its exit code.
+// Stop signals a child process launched with [Start], unless it has already exited, and returns its exit code.
 func (p *Process) Stop(signal os.Signal) int {
 	p.T.Helper()
 	if err := p.Cmd.Process.Signal(signal); !errors.Is(err, os.ErrProcessDone) {
@@ -137,7 +137,7 @@ func (p *Process) Stop(signal os.Signal) int {
 	return p.Wait()
 }
 
-// Interrupt ends a command from Go as Ctrl-C does, and returns its exit code.
+// Interrupt cancels an in-process command, started with [Go], as Ctrl-C would. It returns the exit code.
 func (p *Process) Interrupt() int {
 	p.T.Helper()
 	p.interrupt()

@@ -66,7 +66,7 @@ func (p *Process) LeaseOne(queue string) api.Delivery {
 	return got.Deliveries[0]
 }
 
-// SQL is InDatabase for the broker's database.
+// SQL runs statements in the broker's database, and returns the first value of the last statement's result.
 func (p *Process) SQL(statements string) string {
 	p.T.Helper()
 	return InDatabase(p.T, Decode[api.Status](p.T, p.Get("/v1/status")).DatabaseURL, statements)

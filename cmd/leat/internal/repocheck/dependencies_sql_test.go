@@ -29,10 +29,11 @@ var sqlExceptions = []string{
 	"eventstore/retention.go take_snapshot",
 	"eventstore/archive/restore_finish.go finish_erasures",
 	"queries/relays.go relay_rows",
-	// A transaction moves a point together with its other work.
+	// A client's transaction commits a replication point's offset atomically with its publishes and acks.
 	"commands/points.sql commit_points",
 	"commands/points.sql declare_point",
-	// A configuration declares points in its transaction.
+	// Applying a configuration file creates and deletes replication points in the same transaction as its other
+	// changes.
 	"commands/internal/points/points.go declare_point",
 	"commands/internal/points/points.go delete_point",
 	// SQL readers and retention advance a replication point past messages that its filter excludes.
@@ -43,7 +44,8 @@ var (
 	createdFunction = regexp.MustCompile(`create function leat(?:_core)?\.(\w+)`)
 	calledFunction  = regexp.MustCompile(`\bleat(?:_core)?\.(\w+)\(`)
 	changedTable    = regexp.MustCompile(`\b(?:insert into|update|delete from|truncate|alter table) leat\.(\w+)`)
-	// Workers may update the status columns of schedules, relays, mirrors and tokens.
+	// changedCatalog matches writes to the catalog tables. It ignores updates of schedules, relays, mirrors and tokens,
+	// whose status columns background workers may change.
 	changedCatalog = regexp.MustCompile(`\b(?:insert into|update|delete from) leat\.(?:channels|links|stream_producers|users|permissions|configuration)\b` +
 		`|\b(?:insert into|delete from) leat\.(?:schedules|relays|mirrors|tokens)\b`)
 	bareLock = regexp.MustCompile(`advisory_\w+\(\d|classid = \d`)

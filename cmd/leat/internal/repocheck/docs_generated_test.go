@@ -34,7 +34,7 @@ var update = flag.Bool("update", false, "write the generated parts of docs anew"
 // generated is a part of a page that is made from the code.
 var generated = regexp.MustCompile(`(?s)(<!-- generated: (\w+) -->\n)(.*?)(<!-- /generated -->)`)
 
-// generators make the parts, by name.
+// generators maps the name of each generated section of the documentation to the function that produces it.
 var generators = map[string]func(t *testing.T) string{
 	"commands": commandRows,
 	"settings": settingRows,

@@ -54,7 +54,8 @@ func TestDocsGeneratedTypes(t *testing.T) {
 	require.Equal(t, fresh.String(), string(old), "%s: write it anew with -update", file)
 }
 
-// markDurations marks the durations of an argument of the client, and of the structs in it. The document has them as plain strings.
+// markDurations flags the duration fields of a request type, including nested ones, so that their Python types accept a
+// timedelta. The OpenAPI document declares them only as strings.
 func markDurations(schemas map[string]*schema, of reflect.Type) {
 	for field := range of.Fields() {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
@@ -66,7 +67,8 @@ func markDurations(schemas map[string]*schema, of reflect.Type) {
 	}
 }
 
-// pythonClass declares a TypedDict. A class cannot have the field from, because this is a keyword.
+// pythonClass generates a Python TypedDict for a schema. It uses the functional syntax if a field is named "from",
+// because the class syntax does not allow a keyword as a field name.
 func pythonClass(t *testing.T, name string, s *schema) string {
 	t.Helper()
 	var b strings.Builder

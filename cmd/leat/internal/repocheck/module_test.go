@@ -17,8 +17,9 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// make rename leaves a module whose packages find each other. In Go files it changes import paths, and nothing else:
-// strings such as the session names, on which the upgrade fence depends, also begin with the module's name.
+// After make rename changes the module path, all imports still resolve. In Go files it must change only import paths.
+// Other strings also begin with the module's name, such as the database session names that an upgrade relies on to lock
+// out old brokers.
 func TestRename(t *testing.T) {
 	t.Parallel()
 	const renamed = "example.com/owner/broker"

@@ -35,7 +35,8 @@ type metric struct {
 	labels     []string
 }
 
-// brokerWithAll runs a broker that has one of each thing.
+// brokerWithAll runs a broker with one resource of each kind (queue, stream, exchange, replication point and so on), so
+// that it exposes the metrics for each.
 func brokerWithAll(t *testing.T, flags ...string) *clitest.Process {
 	t.Helper()
 	broker := clitest.Serve(t, append(flags, "--data", clitest.DataFolder(t))...) // free disk space is only known for a private server
@@ -58,7 +59,8 @@ func brokerWithAll(t *testing.T, flags ...string) *clitest.Process {
 	return broker
 }
 
-// metricsOf returns the metrics of a broker that has one of each thing.
+// metricsOf returns the metrics of a broker that has one resource of each kind: a queue, a stream, an exchange and so
+// on.
 func metricsOf(t *testing.T) map[string]*metric {
 	t.Helper()
 	text := string(brokerWithAll(t, "--archive", t.TempDir()).Get("/metrics"))
@@ -88,7 +90,8 @@ func metricRows(t *testing.T) string {
 	return tableOf([]string{"Metric", "Type", "Labels", "Description"}, rows)
 }
 
-// query is an expression for Prometheus, with texts that use labels of its results.
+// query is a PromQL expression, with the text templates, such as alert annotations, that refer to the labels of its
+// results.
 type query struct {
 	name, expression, text string
 }
@@ -101,7 +104,7 @@ var (
 	seriesOfOne = regexp.MustCompile(`_(bucket|sum|count)$`)
 )
 
-// check refuses names and labels that the broker does not return.
+// check fails the test if a PromQL query uses a metric or label that the broker does not expose.
 func (q query) check(t *testing.T, metrics map[string]*metric) {
 	t.Helper()
 	known := []string{"job", "instance", "le"} // Prometheus adds job and instance when it scrapes
@@ -129,8 +132,8 @@ func (q query) check(t *testing.T, metrics map[string]*metric) {
 	}
 }
 
-// The alert rules and the dashboard use only metrics and labels that a broker returns. The page has a
-// line for each alert.
+// The alert rules and the dashboard use only metrics and labels that a broker exposes. Each alert is listed in
+// docs/operations/monitoring.md.
 func TestAlertsAndDashboard(t *testing.T) {
 	t.Parallel()
 	metrics := metricsOf(t)

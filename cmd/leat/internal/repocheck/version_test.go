@@ -61,7 +61,8 @@ func TestVersionHistory(t *testing.T) {
 	assert.Equal(t, []string{nextVersion(t), ""}, rows[len(releases)][1:], "docs/compatibility.md")
 }
 
-// Apart from that table, pages and sources name a release by its version.
+// Documentation and source files refer to releases by version, not by commit hash. The only exception is the table in
+// docs/compatibility.md.
 func TestVersionsReplaceCommits(t *testing.T) {
 	t.Parallel()
 	releases := findIn(t, ".ci/releases", releaseLine)

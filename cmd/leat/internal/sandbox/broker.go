@@ -105,7 +105,7 @@ func (b broker) configure(ctx context.Context, file []byte) error {
 	if len(file) == 0 {
 		return nil
 	}
-	// The broker reports the faults of an invalid file, with their lines.
+	// Send an invalid file unchanged, so that the broker reports its errors with the original line numbers.
 	if c, invalid := httpapi.ParseConfiguration(file); invalid == nil && (c.Users != nil || c.Mirrors != nil || c.Relays != nil) {
 		c.Users, c.Mirrors, c.Relays = nil, nil, map[string]api.RelaySpec{} // keep Relays non-nil, because a file without any section is rejected
 		for _, vhost := range c.VHosts {
@@ -120,7 +120,7 @@ func (b broker) configure(ctx context.Context, file []byte) error {
 	return err
 }
 
-// command has the arguments of all actions.
+// command is the request body shared by all actions on a test's broker. Each action uses only the fields that it needs.
 type command struct {
 	Channel   string           `json:"channel"`
 	MessageID domain.MessageID `json:"messageId"`
@@ -128,7 +128,7 @@ type command struct {
 	Expected  []api.Message    `json:"expected"`
 }
 
-// result has the results of all actions.
+// result is the response body shared by all actions on a test's broker.
 type result struct {
 	Skipped  int                 `json:"skipped"`
 	Messages []api.StoredMessage `json:"messages"`

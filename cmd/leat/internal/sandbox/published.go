@@ -69,7 +69,7 @@ func (b broker) assert(ctx context.Context, channel string, expected []api.Messa
 		fmt.Fprintf(&text, "\n  %s", show(payloadOf(&expected[i])))
 	}
 	fmt.Fprintf(&text, "\nbut it got %s%s", count(len(got)), describe(got))
-	// A handler that has failed is the usual reason for a missing message.
+	// List the dead letters too, because a failed handler is the usual reason for a missing message.
 	dead, err := b.deadLetters(ctx)
 	if len(dead) > 0 {
 		fmt.Fprintf(&text, "\ndead letters:%s", describe(dead))

@@ -62,7 +62,7 @@ func file(t testing.TB, text string) string {
 	return name
 }
 
-// recorder keeps the failure of a kit from failing the real test.
+// recorder is a testing.TB that captures the failures reported by the test kit, instead of failing the real test.
 type recorder struct {
 	testing.TB
 	failure string
@@ -110,7 +110,8 @@ func TestKit_System(t *testing.T) {
 			b.AssertPublished("jobs", job{2}, job{9})
 			assert.Equal(t, []domain.MessageID{b.Published("jobs")[0].MessageID}, b.Published("results")[0].CausedBy)
 
-			// An intended delay also holds back the rest of its key.
+			// Drain does not skip a delay set by the publisher, so later messages with the same routing key stay
+			// blocked too.
 			_, err := b.Client.Publish(t.Context(), "jobs", api.Message{RoutingKey: "eve", Payload: []byte(`{"N":0}`), Delay: api.Duration(time.Hour)})
 			assert.NoError(t, err)
 			b.Publish("jobs", "eve", job{1})
@@ -118,7 +119,8 @@ func TestKit_System(t *testing.T) {
 			assert.Equal(t, 1, b.SkipDelays())
 			assert.Equal(t, 2, b.Drain("jobs", forward(b)))
 
-			// A message that was rescheduled after a failure is not in backoff.
+			// Rescheduling a failed message replaces its retry backoff with an explicit delay, which Drain must not
+			// skip.
 			late := b.Publish("jobs", "joe", job{})
 			polled, err := b.Client.Poll(t.Context(), "jobs", api.PollRequest{})
 			assert.NoError(t, err)

@@ -142,7 +142,8 @@ func (b broker) messages(ctx context.Context, queue, state string) (all []api.St
 	}
 }
 
-// markBackoff tells a backoff from an intended delay. A message that has failed may have been snoozed or rescheduled since.
+// markBackoff sets a delayed message's state to backoff if it is waiting for a retry. It checks the message's history,
+// because a failed message may since have been snoozed or rescheduled on purpose.
 func (b broker) markBackoff(ctx context.Context, m *api.StoredMessage) error {
 	if m.State != "delayed" || m.Attempts == 0 {
 		return nil

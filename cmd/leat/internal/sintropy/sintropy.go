@@ -31,10 +31,11 @@ type file struct {
 	} `json:"channelLinks"`
 }
 
-// lenient accepts what encoding/json does. Unlike its errors, those of this decoder have the path of the field.
+// lenient makes the JSON v2 decoder accept the same input as encoding/json. The v2 decoder is used because its errors
+// include the path of the invalid field.
 var lenient = json.JoinOptions(json.MatchCaseInsensitiveNames(true), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 
-// Is reports whether data is an init.json.
+// Is reports whether data looks like Sintropy's configuration file, init.json.
 func Is(data []byte) bool {
 	var f struct {
 		Channels []struct{ ChannelType string }
@@ -42,7 +43,8 @@ func Is(data []byte) bool {
 	return json.Unmarshal(data, &f, lenient) == nil && len(f.Channels) > 0 && f.Channels[0].ChannelType != ""
 }
 
-// Convert returns the configuration, and notes on what has no equivalent.
+// Convert translates Sintropy's init.json into a Leat configuration. The returned notes describe the settings that Leat
+// has no equivalent for.
 func Convert(data []byte) (c spec.Configuration, notes []string, err error) {
 	var f file
 	if err := json.Unmarshal(data, &f, lenient, json.RejectUnknownMembers(true)); err != nil {

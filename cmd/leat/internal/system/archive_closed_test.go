@@ -14,7 +14,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// signedShop starts a signing broker whose queue has had a corrected dead letter of Ada, and a message of Bob.
+// signedShop starts a broker with a signing key. It publishes two messages to the queue orders: "Ada", which is
+// dead-lettered and then corrected, and "Bob".
 func signedShop(t *testing.T) (broker *process, pool *pgxpool.Pool, key, public string) {
 	t.Helper()
 	pool, database := dbtest.NewURL(t)

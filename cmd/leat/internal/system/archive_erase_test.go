@@ -16,8 +16,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// Messages that are erased in the log are erased in its archive, too. The archive still equals the
-// log, which has the digests of the new files. A message that only the archive has is found there.
+// Erasing messages from the log also erases them from its archive. The two still match afterwards, and the log records
+// the digests of the rewritten files. Erasure also finds a message that remains only in the archive.
 func TestEraseArchive(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"ndjson", "parquet"} {

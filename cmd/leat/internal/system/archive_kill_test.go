@@ -67,8 +67,8 @@ func newGate(t *testing.T, broker string) *gate {
 	return g
 }
 
-// holds reports whether to hold a request. Requests for events of one kind always pass, because a run uses them to look
-// up seals and erasures while no file is open.
+// holds reports whether the proxy should stall a request. Requests filtered by event kind always pass, because leat
+// archive uses them to look up log hashes and erasures while no archive file is open.
 func (g *gate) holds(u *url.URL) (after int, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -82,7 +82,7 @@ func (g *gate) hold(path string, after int) {
 	g.path, g.after, g.reached, g.free = path, after, make(chan struct{}), make(chan bool, 1)
 }
 
-// release continues or breaks the held request, and holds no others.
+// release lets the stalled request continue (true) or aborts it (false). Later requests are not stalled.
 func (g *gate) release(on bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -90,8 +90,8 @@ func (g *gate) release(on bool) {
 	g.free <- on
 }
 
-// wait holds its caller, and reports whether the request may continue. Each hold needs one
-// call.
+// wait blocks until the test calls release, and reports whether the stalled request may continue. It must be called
+// exactly once per call of hold.
 func (g *gate) wait() bool {
 	g.mu.Lock()
 	reached, free := g.reached, g.free
@@ -124,7 +124,7 @@ func (b *heldBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// archiving is an archive that several runs write, each of which is killed.
+// archiving is a test fixture that repeatedly runs and kills leat archive on one directory.
 type archiving struct {
 	*testing.T
 	broker *process
@@ -142,7 +142,8 @@ func (a *archiving) start() *exec.Cmd {
 	return cmd
 }
 
-// kill kills a run while a request is held, and returns the files that the run has left.
+// kill starts leat archive, stalls one of its requests to path, and kills it. If later is positive, the process first
+// continues for that long. It returns the files left behind.
 func (a *archiving) kill(path string, after int, later time.Duration) (files []string) {
 	a.Helper()
 	a.gate.hold(path, after)

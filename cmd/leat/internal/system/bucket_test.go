@@ -245,7 +245,8 @@ func bucketRefusals(t *testing.T, p prefix, broker *process) {
 	require.Equal(t, exitFailed, command(t.Context(), "", "verify", "--archive", p.url).Code)
 }
 
-// Two brokers archive to a bucket, which fails for a while. Retention runs without knowing of the archive.
+// continuousArchive tests two brokers that archive to an S3 bucket through a temporary outage. Retention runs without
+// being told to wait for the archive.
 func continuousArchive(t *testing.T, p prefix) {
 	pool, database := dbtest.NewURL(t)
 	dbtest.Partitions(t, pool, 1000)
@@ -299,7 +300,7 @@ func continuousArchive(t *testing.T, p prefix) {
 	dropExpired(t, pool)
 	require.NotContains(t, broker.Leat("log"), "Bob")
 
-	// Erasures find what only the archive has.
+	// Erasure also finds messages that retention has dropped from the log and that remain only in the archive.
 	require.Contains(t, broker.Leat("erase", "--key", "c1", "--reason", "asked", "--yes"), "The broker now erases the messages in "+p.url)
 	await("the erasure", complete)
 	require.Contains(t, second.Leat("erase", "--header", "customer=2", "--archive", p.url, "--yes"), "1 more were only in the archive")

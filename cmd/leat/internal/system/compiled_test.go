@@ -53,8 +53,8 @@ func TestNothingIsCompiled(t *testing.T) {
 		require.NoError(t, err)
 	}
 
-	// Select the log inserts as well as any JIT-compiled statements, to check that the test covers them: in earlier
-	// versions, they were compiled.
+	// Select all JIT-compiled statements. Also select the inserts into the log, which earlier versions JIT-compiled, to
+	// prove that the test has run them.
 	rows, err := pool.Query(t.Context(), `select query, jit_functions from pg_stat_statements where jit_functions > 0 or query like '%insert into leat.events%'`)
 	require.NoError(t, err)
 	compiled := map[string]int64{}

@@ -21,7 +21,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// image has the instructions for a container from the last stage of the Dockerfile.
+// image holds the ENV, ENTRYPOINT, CMD and HEALTHCHECK instructions of the Dockerfile's last stage.
 type image struct {
 	env                    map[string]string
 	entrypoint, cmd, check []string
@@ -113,7 +113,7 @@ const docker = `docker() {
 `
 
 // The brokers of compose.yaml run with exactly the settings of their containers, except for addresses, paths and the
-// database. The commands of the page work, and Prometheus finds the metrics.
+// database. The commands in docs/operations/deployment.md work, and Prometheus finds the metrics.
 func TestContainers(t *testing.T) {
 	t.Parallel()
 	const page, scrapes = "../../../../docs/operations/deployment.md", "../../../../docs/monitoring/prometheus.yml"
@@ -160,7 +160,7 @@ func TestContainers(t *testing.T) {
 		require.NotContains(t, broker.Log(), "nothing reads these environment variables")
 	}
 
-	// Run the first two shell blocks of the manual's page.
+	// Run the first two "sh not-run" code blocks of docs/operations/deployment.md.
 	blocks := regexp.MustCompile("(?s)```sh not-run\n(.*?)```").FindAllStringSubmatch(texts[page], 2)
 	script := strings.ReplaceAll(blocks[0][1]+blocks[1][1], "127.0.0.1:8080", strings.TrimPrefix(brokers["leat-1"].URL, "http://"))
 	shell := exec.CommandContext(t.Context(), "sh", "-euc", docker+script)

@@ -106,7 +106,8 @@ func TestEraseEverywhere(t *testing.T) {
 	require.Contains(t, other.Leat("erase", "--archive", dir, "--yes"), "0 messages erased", "the archive of another log")
 }
 
-// Like TestEraseEverywhere, after retention has dropped some events, kept others, and recorded the state of the rest.
+// Erasure leaves no trace of the data even after retention has dropped some events, kept others, and replaced the rest
+// with snapshots of their state.
 func TestEraseEverywhereAfterRetention(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
@@ -153,5 +154,5 @@ func TestEraseEverywhereInClosedPartitions(t *testing.T) {
 
 	g.erase()
 	requireClean(t, "the database", toolsOf(t, pool).dump(database))
-	g.Leat("verify") // also detects a hash left in the key index
+	g.Leat("verify") // also fails if an erased routing key's hash is left in the key index
 }

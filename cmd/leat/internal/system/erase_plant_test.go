@@ -26,7 +26,8 @@ const marker = "zq7marker"
 
 func marked(text string) string { return strings.ReplaceAll(text, "@", marker+"-") }
 
-// requireClean fails if a text has the marker in any encoding of the log, or a digest of a planted value.
+// requireClean fails if text contains data that should have been erased: the marker string (plain, hex or base64), or
+// the SHA-256 digest of a test value that includes it.
 func requireClean(t *testing.T, what, text string) {
 	t.Helper()
 	spellings := []string{marker, hex.EncodeToString([]byte(marker))}
@@ -229,13 +230,14 @@ func (g *gardener) byRelay() {
 	g.await(`select 1 from leat.queue_messages where channel = 'relayed' and not exists (select from watermill_out)`)
 }
 
-// settle waits for the statistics, and makes the broker snapshot the read models and PostgreSQL sample them.
+// settle lets the test data spread to all derived storage: it waits for the failure statistics, snapshots the read
+// models, and runs ANALYZE.
 func (g *gardener) settle() {
 	g.await(`select 1 from leat.projections where name = 'failures' and position >= ` + g.SQL(lastPositionSQL))
 	g.SQL(`select leat_core.checkpoint(0); analyze`)
 }
 
-// erase erases all that was planted, and returns the output.
+// erase runs leat erase on all the marked test messages, by id, header and routing key, and returns the output.
 func (g *gardener) erase(flags ...string) (output string) {
 	for _, selector := range [][]string{{"--id", strings.Join(g.byID, ",")}, {"--header", "customer=4711"}, {"--key", marked("@key"), "--reason", marked("@key has asked")}} {
 		output += g.Leat(append(append([]string{"erase", "--yes"}, selector...), flags...)...)

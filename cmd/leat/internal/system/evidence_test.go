@@ -178,7 +178,8 @@ func TestUpgradeAndVerifyArchive(t *testing.T) {
 		}
 		check()
 
-		// Since 1.2.0 a new data folder has a key, and what it has signed must still verify.
+		// Releases since 1.2.0 create a signing key in a new data folder. If the old release did, its signatures must
+		// still verify after the upgrade.
 		file := filepath.Join(data, "signing.key")
 		_, err := os.Stat(file)
 		signed := err == nil

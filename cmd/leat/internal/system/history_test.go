@@ -55,7 +55,7 @@ type longLog struct {
 	moments  [][historySamples]moment // sample points for the queries, by region of the log
 }
 
-// moment is a point of the log at which a batch of orders waited.
+// moment is a sample point for historical queries: a log position at which a batch of orders was waiting in the queue.
 type moment struct {
 	position eventstore.MessageID
 	at       time.Time
@@ -155,7 +155,7 @@ func (l *longLog) number(sql string) (n int64) {
 
 // fill writes the log with two producers, while the broker's background tasks follow it.
 func (l *longLog) fill(events int) {
-	const sampled = 2 * historySamples // batches per region of the log
+	const sampled = 2 * historySamples // publish batches in each log region that the test queries; it queries every second one
 	l.batch = max(min(historyBatch, events/2/(sampled*len(historyPlaces))), 1)
 	batches := max(events/2/l.batch, sampled*len(historyPlaces))
 	l.moments = make([][historySamples]moment, len(historyPlaces))
@@ -185,7 +185,8 @@ func (l *longLog) fill(events int) {
 	l.pool.Reset() // close the test's own sessions, so that they are not measured as the broker's
 }
 
-// writeBatch publishes orders of 100 bytes with keys of their own, and then their invoices, and acks as many orders.
+// writeBatch publishes a batch of 100-byte orders, each with a unique routing key, and then their invoices. It also
+// acks one batch of orders.
 func (l *longLog) writeBatch(ctx context.Context, broker *commands.Broker, n int, sample *moment) error {
 	messages := make([]commands.Message, l.batch)
 	for i := range messages {
@@ -245,7 +246,8 @@ func (l *longLog) atEachPlace(operation string, ask func(moment)) {
 	}
 }
 
-// reconcile checks the orders of a period from the middle of the log on, with all pages.
+// reconcile checks that every order has an invoice, over a range of positions that starts in the middle of the log. It
+// reads all result pages.
 func (l *longLog) reconcile() string {
 	type page struct {
 		Messages, Matched int

@@ -89,7 +89,8 @@ const (
 	kafkaEarliest = -2
 )
 
-// offsets returns an end of each partition. It waits until each has a leader.
+// offsets returns the earliest or latest offset of each partition, for kafkaEarliest or kafkaLatest. It waits until
+// every partition has a leader.
 func (k *kafkaTopic) offsets(which int64) (offsets map[int32]int64) {
 	k.t.Helper()
 	request := kmsg.NewPtrListOffsetsRequest()

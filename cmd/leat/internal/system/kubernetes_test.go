@@ -44,7 +44,8 @@ type pod struct {
 	}
 }
 
-// kubectl is a shell function for the commands of the documentation. The second pod has the token.
+// kubectl is a shell stub of kubectl, for running the documented commands. It simulates two pods, of which only the
+// second has the admin token.
 const kubectl = `kubectl() {
 	case "$*" in
 	"get pods -l app=leat -o name") echo pod/leat-1 pod/leat-2 ;;
@@ -56,7 +57,7 @@ const kubectl = `kubectl() {
 `
 
 // The brokers of docs/kubernetes run with exactly the settings of their containers, except for addresses, paths and the
-// database. The probes succeed, and the first administrator can be made as the page says.
+// database. The probes succeed, and the first administrator can be set up as docs/operations/deployment.md describes.
 func TestKubernetes(t *testing.T) {
 	t.Parallel()
 	const file, page = "../../../../docs/kubernetes/leat.yaml", "../../../../docs/operations/deployment.md"
@@ -107,7 +108,8 @@ func TestKubernetes(t *testing.T) {
 	require.Contains(t, string(output), "leat_")
 }
 
-// kubectl reads the Deployment into the types of Kubernetes, and writes it again. This drops fields that do not exist.
+// The example Deployment uses only fields that Kubernetes knows. The test round-trips it through kubectl, which drops
+// unknown fields.
 func TestKubernetesFields(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("kubectl"); err != nil {

@@ -31,7 +31,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// natsServer is the program that TestMirrorsKilled runs. The newest versions need a newer Go.
+// natsServer is the NATS server that TestMirrorsKilled runs. It is pinned to an older version, because the latest ones
+// need a newer Go.
 const natsServer = "github.com/nats-io/nats-server/v2@v2.14.10"
 
 // natsNodes is a cluster of NATS servers on this machine.
@@ -94,7 +95,8 @@ func (n *natsNodes) connect() (jetstream.JetStream, *nats.Conn) {
 	return js, conn
 }
 
-// await waits until all nodes have all of these streams. After that, the cluster can lose one of them.
+// await waits until the given streams are fully replicated to all nodes, so that the cluster can survive the loss of a
+// node.
 func (n *natsNodes) await(streams ...string) {
 	n.t.Helper()
 	js, conn := n.connect()
@@ -185,7 +187,8 @@ func TestMirrorsKilled(t *testing.T) {
 	checkKafka(t, kafka.records(), total)
 	checkLog(t, pool, cluster.messages("LOG"))
 
-	// Neither target takes so large a message. The next one waits until it is skipped.
+	// Publish a message that is too large for both NATS and Kafka. It blocks each mirror until leat mirror skip skips
+	// it.
 	_, err := pool.Exec(t.Context(), `select leat.publish('prices', repeat('x', 1048576)), leat.publish('prices', 'last')`)
 	require.NoError(t, err)
 	for _, name := range []string{"nats", "kafka"} {
@@ -202,7 +205,8 @@ func TestMirrorsKilled(t *testing.T) {
 	}, timeout, 20*time.Millisecond)
 }
 
-// publishNumbers publishes 0, 1, 2 … until enough is called. written then returns how many.
+// publishNumbers publishes 0, 1, 2 … in the background. Call enough() to stop it, and then written() for the number of
+// messages published.
 func publishNumbers(t *testing.T, pool *pgxpool.Pool) (written func() int64, enough context.CancelFunc) {
 	var n atomic.Int64
 	var writer sync.WaitGroup

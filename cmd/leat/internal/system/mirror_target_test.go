@@ -227,7 +227,8 @@ func TestNATSTargetHasOtherMessages(t *testing.T) {
 	require.Equal(t, slices.Concat(batch[:1], batch[2:], batch[1:]), copies()[m.end-4:], "the batch is sent again from its gap")
 }
 
-// NATS itself writes a marker for each subject whose last message has expired.
+// A mirror must cope with the delete markers that NATS itself writes to the target stream when a subject's last message
+// expires.
 func TestNATSWritesMarkers(t *testing.T) {
 	t.Parallel()
 	server := startNATS(t, 1)

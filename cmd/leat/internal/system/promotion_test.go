@@ -51,7 +51,8 @@ func TestG2F28Promotions(t *testing.T) {
 	torturePromotions(t, 1, dbtest.Rounds(2, 50))
 }
 
-// torturePromotions is a round of torture in which the primary is lost, by turns through a crash and a hang.
+// torturePromotions runs a stress test in which the PostgreSQL primary alternately crashes and hangs, and the standby
+// is promoted each time.
 func torturePromotions(t *testing.T, seed uint64, promotions int) {
 	t.Helper()
 	small := map[string]string{"fsync": "off"} // safe: the OS cache survives killed processes
@@ -114,8 +115,8 @@ func (f *follower) count() int {
 	return len(f.payloads)
 }
 
-// failOver kills the primary or makes it hang, promotes the standby, and lets the endpoint lead there. It returns how long each broker
-// stored nothing. Then the killed server follows as the new standby.
+// failOver kills or hangs the primary, promotes the standby, and points the database endpoint at it. The old primary
+// then becomes the standby. It returns how long each broker was unable to store messages.
 func (t *torture) failOver(hangs bool) []time.Duration {
 	t.Helper()
 	var asking sync.WaitGroup

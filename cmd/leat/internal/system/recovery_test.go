@@ -136,8 +136,8 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 	require.Equal(t, 1, strings.Count(p.Leat("log", "--kind", "log.restored"), "\n"))
 }
 
-// A disk snapshot keeps the database's identity. Messages that SQL callers publish before a broker detects the restore
-// belong to the new epoch.
+// A restore from a disk snapshot is detected even though the database's identity is unchanged. Messages published
+// through SQL before a broker detects it belong to the stream's new epoch (generation of offsets).
 func TestRestoredFromSnapshot(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})

@@ -14,7 +14,8 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// smallProgram stands for leat, because that takes long to compile without the race detector.
+// smallProgram holds the source files of a tiny stand-in for leat, because compiling the real program without the race
+// detector would take too long.
 var smallProgram = map[string]string{
 	"go.mod":           "module leat\n\ngo 1.26.0\n",
 	"cmd/leat/main.go": "package main\n\nvar version string\n\nfunc main() { println(version) }\n",
@@ -36,8 +37,8 @@ func TestManual(t *testing.T) {
 `,
 }
 
-// make release makes the same bytes in each folder, at any time, for any user. The command of the documentation puts
-// the program where the unit starts it.
+// make release is reproducible: its output does not depend on the directory, the time or the user. The documented
+// install command puts the binary where the systemd unit expects it.
 func TestRelease(t *testing.T) {
 	t.Parallel()
 	platform := runtime.GOOS + "-" + runtime.GOARCH

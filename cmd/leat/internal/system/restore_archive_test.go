@@ -107,7 +107,7 @@ func TestRestoreUntilKeepsCommandsWhole(t *testing.T) {
 	broker.Leat("publish", "jobs", `"personal"`, "--key", "ada")
 	published := broker.SQL(lastPositionSQL)
 	broker.Leat("erase", "--key", "ada", "--yes")
-	states[published] = broker.SQL(brokerStateSQL) // an erasure is never undone
+	states[published] = broker.SQL(brokerStateSQL) // a restore to before the erasure must still leave the message erased
 	broker.Leat("archive", "--to", dir)
 
 	for until, want := range states {

@@ -64,7 +64,7 @@ func newDatabase(t *testing.T, server, name string) string {
 	return u.String()
 }
 
-// past is a broker with data of each kind, and the values that the test expects later.
+// past holds values recorded while filling a broker with test data, for the test to check after a restore.
 type past struct {
 	epoch   eventstore.Position // the stream's epoch
 	receipt string              // receipt of a leased message
@@ -132,7 +132,8 @@ func page(t *testing.T, p *process, epoch eventstore.Position, from string) (api
 	return c.ReadStream(t.Context(), "flow", client.StreamFilter{From: from, Epoch: epoch})
 }
 
-// changed returns the problem for a cursor of another epoch.
+// changed asserts that err has the code EpochChanged, which rejects a stream cursor from before a restore, and returns
+// its details.
 func changed(t *testing.T, err error) *api.Problem {
 	t.Helper()
 	var problem *api.Problem
@@ -265,7 +266,8 @@ func caught(t *testing.T, p *process, since string) (counts string) {
 	return p.Leat("stats", "jobs", "--since", since)
 }
 
-// goesOn continues the work with each kind of data.
+// goesOn checks that each kind of restored data is still usable, for example by acking an old receipt, resuming a
+// republish and closing a circuit.
 func goesOn(t *testing.T, p *process, address string, known past) {
 	t.Helper()
 	p.Leat("ack", "jobs", known.receipt)

@@ -21,7 +21,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// service runs the unit for systemd as systemd does, except for the user and the sandbox.
+// service runs Leat's systemd unit the way systemd would, but without switching users or sandboxing.
 type service struct {
 	t        *testing.T
 	command  []string
@@ -30,7 +30,8 @@ type service struct {
 	broker   *process
 }
 
-// readService reads the unit. Its folders are in dir, and the other settings are those of its EnvironmentFile.
+// readService parses the systemd unit file, substituting dir for its credentials and runtime directories. The given
+// settings stand in for the contents of its EnvironmentFile.
 func readService(t *testing.T, dir string, settings ...string) *service {
 	t.Helper()
 	text, err := os.ReadFile("../../../../docs/systemd/leat.service")
@@ -60,8 +61,8 @@ func (s *service) start() {
 	require.Equal(s.t, "READY=1", string(message[:n]))
 }
 
-// The unit starts a broker, which takes the password for the database from the file. A restart loses no message of an
-// application that repeats a publish after an error.
+// The systemd unit starts a broker, which reads the database password from a pgpass file. A restart loses no messages,
+// provided that the application retries failed publishes.
 func TestService(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -57,8 +57,9 @@ type soak struct {
 	latencies []time.Duration // this period's latencies, from the scheduled publish time to the first delivery
 }
 
-// TestSoak shows that a broker does not slow down or swell while it runs. make soak compares the last of six periods with
-// the second one; in the first, retention has nothing to drop yet.
+// TestSoak checks that a broker neither slows down nor uses ever more resources over time. "make soak" runs six
+// measurement periods, and compares the last with the second. The first is not representative, because retention has
+// nothing to drop yet.
 func TestSoak(t *testing.T) {
 	t.Parallel()
 	s := newSoak(t, max(*soakTime/soakPeriods, 500*time.Millisecond))
@@ -171,7 +172,7 @@ func (s *soak) stall(ctx context.Context) {
 	}
 }
 
-// holdSnapshot is another application's long transaction, during which vacuum removes nothing.
+// holdSnapshot simulates another application's long transaction, which keeps vacuum from removing dead rows.
 func (s *soak) holdSnapshot(ctx context.Context, d time.Duration) {
 	assert.NoError(s, pgx.BeginTxFunc(s.Context(), s.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
 		_, err := tx.Exec(s.Context(), `select pg_current_xact_id()`)

@@ -33,7 +33,7 @@ func TestStopEndsSubscriptions(t *testing.T) {
 	lines, err := http.Get(at)
 	require.NoError(t, err)
 	defer func() { _ = lines.Body.Close() }()
-	for range 2 { // the subscribed line and the messages
+	for range 2 { // read the subscription's confirmation, and then the messages
 		_, _, err := socket.Read(t.Context())
 		require.NoError(t, err)
 	}

@@ -61,7 +61,7 @@ func (p *publisher) byAMQP(ctx context.Context) {
 	}
 }
 
-// consumeAMQP takes messages for a while, and then goes away with some of them.
+// consumeAMQP consumes over AMQP for a while, and then disconnects with some messages still unacked.
 func (t *torture) consumeAMQP(ctx context.Context, queue string, r *rand.Rand) {
 	conn, ch, err := t.dialAMQP(r)
 	if err != nil {

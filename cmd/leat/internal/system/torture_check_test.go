@@ -107,7 +107,7 @@ func (a *responses) erasable() (ids []eventstore.MessageID) {
 	return ids
 }
 
-// handed notes a receipt, which names one delivery of one message.
+// handed records the receipt of a delivery, and reports a violation if the same receipt was issued before.
 func (a *responses) handed(t *torture, d api.Delivery) {
 	a.mu.Lock()
 	again := a.receipts[d.Receipt]
@@ -189,8 +189,8 @@ type logCheck struct {
 	recorded map[string]bool    // receipts that consumers got, and whose delivery is in the log
 }
 
-// after says for each kind of event in which states a message may be before it, and its state
-// after it.
+// after is the state transition table of a message. It maps each kind of event to the states in which it is valid, and
+// to the resulting state.
 var after = map[eventstore.Kind]struct {
 	before []string
 	state  string

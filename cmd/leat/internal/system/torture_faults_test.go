@@ -52,8 +52,8 @@ var longFreeze = fault{"freeze a broker until it counts as dead", func(t *tortur
 	t.freezeBroker(r, eventstore.BrokerLife+4*aWhile(r))
 }}
 
-// breakThings does each kind of fault, in random order and two at a time. Long runs do
-// each three times, and add the slow ones.
+// breakThings injects each kind of fault, in random order and two at a time. Long test runs inject each three times,
+// and also include the slow faults.
 func (t *torture) breakThings() {
 	t.Helper()
 	r := t.random("faults")
@@ -167,7 +167,8 @@ func (t *torture) terminateSessions(r *rand.Rand) {
 	}
 }
 
-// sessions returns the process ids of a query, or none while PostgreSQL is unavailable.
+// sessions runs a query that selects PostgreSQL process IDs, and returns a random half of them. It returns none while
+// PostgreSQL is unavailable.
 func (t *torture) sessions(r *rand.Rand, sql string) (pids []int) {
 	ctx, cancel := context.WithTimeout(t.Context(), callWithin)
 	defer cancel()
@@ -183,8 +184,8 @@ func (t *torture) sessions(r *rand.Rand, sql string) (pids []int) {
 	return pids[:(len(pids)+1)/2]
 }
 
-// holdTransaction publishes to the FIFO queue, in a transaction that stays open, with an old
-// snapshot, and then ends either way.
+// holdTransaction publishes to the FIFO queue in a long-running transaction, which holds an old snapshot and eventually
+// either commits or rolls back.
 func (t *torture) holdTransaction(r *rand.Rand) {
 	p := &publisher{torture: t, r: r, name: fmt.Sprint("held", r.Uint32())}
 	p.bySQL(t.Context(), "orders", 2*aWhile(r))

@@ -146,7 +146,8 @@ func (p *publisher) bySQL(ctx context.Context, channel string, hold time.Duratio
 	p.responses.unstored(names, certain)
 }
 
-// notCommittedError ends a transaction whose commit was not tried.
+// notCommittedError wraps an error that occurred before the commit was attempted, so the transaction definitely had no
+// effect.
 type notCommittedError struct{ error }
 
 // bounded makes a call with a timeout.

@@ -16,7 +16,8 @@ import (
 	"leat/eventstore"
 )
 
-// logFollower follows the log at changing brokers, and resumes after its last position.
+// logFollower tails the event log, switching between brokers. After each reconnect, it resumes from the last position
+// that it saw.
 type logFollower struct {
 	*torture
 	seen []string

@@ -32,7 +32,7 @@ type tailing struct {
 
 // life is one run of leat tail.
 type life struct {
-	from int64 // next offset of the point when the process began, -1 before there was a point
+	from int64 // the replication point's next offset at process start; -1 if it did not exist yet
 	size int   // size of the output when the process began
 }
 
@@ -47,7 +47,8 @@ func (t *torture) startTail(running *sync.WaitGroup) *tailing {
 	return l
 }
 
-// one runs a process and kills it after a while. Once fault injection has ended, the process may keep running.
+// one runs leat tail once, and kills it after the given lifetime. Once fault injection has ended, the process may keep
+// running.
 func (l *tailing) one(lifetime time.Duration) (again bool) {
 	from, ok := l.committed()
 	if !ok {
@@ -90,8 +91,8 @@ func (l *tailing) one(lifetime time.Duration) (again bool) {
 
 const pointSQL = `select next_offset from leat.point_cursors where name = 'p'`
 
-// committed is the next offset of the point, -1 while there is none. It waits for
-// PostgreSQL. A commit of the process that was killed may still be under way.
+// committed returns the replication point's next offset, or -1 if there is none yet. It retries while PostgreSQL is
+// unavailable. The offset may still advance, because a commit from the killed process may be in progress.
 func (l *tailing) committed() (next int64, ok bool) {
 	for l.Context().Err() == nil {
 		rows, err := l.pool.Query(l.Context(), pointSQL)
@@ -133,12 +134,12 @@ func (t *torture) atEnd(point string) {
 	}, 2*timeout, 50*time.Millisecond, sight(func() string { return fmt.Sprintf("the point does not come to the end of the stream: %+v", seen) }))
 }
 
-// check verifies the output against the log, run by run: each run must resume without a gap, and must not repeat
-// committed messages.
+// check compares the tail command's output with the log. After each restart, the command must resume without a gap, and
+// must not repeat messages whose offsets it had committed.
 func (l *tailing) check() {
 	l.Helper()
 	text := l.printed()
-	next := int64(0) // the offset after everything printed so far
+	next := int64(0) // one past the highest offset seen so far in the tail command's output
 	for i, life := range l.lives {
 		end := len(text)
 		if i+1 < len(l.lives) {
@@ -232,7 +233,8 @@ func (g *group) check() {
 		last[m.RoutingKey] = offset
 	}
 	for offset := range int64(len(g.responses.stream)) {
-		// An erased message has lost its key, and with it its partition.
+		// Erased messages may be missed: erasure removes the routing key, which determines the message's group
+		// partition.
 		if !seen[offset] && !g.responses.sent[g.responses.stream[offset]].erased {
 			g.violation(0, "the group never handled offset %d, %s", offset, g.responses.stream[offset])
 		}

@@ -95,8 +95,9 @@ func TestTorture(t *testing.T) {
 	}
 }
 
-// newTorture starts brokers on a server, which may have a standby. The first broker knows both servers, and the others
-// know an endpoint, which leads to the primary. With an odd seed, the database has a long log and old backlogs.
+// newTorture starts brokers against a PostgreSQL server, which may have a standby. The first broker is given both
+// servers' addresses, and the others a single endpoint that forwards to the primary. With an odd seed, the database
+// starts with a long log and old backlogs.
 func newTorture(t *testing.T, seed uint64, servers ...*pgserver.Server) *torture {
 	t.Helper()
 	h := &torture{T: t, seed: seed, calm: make(chan struct{}), responses: newResponses(), postgres: servers[0]}

@@ -16,7 +16,7 @@ import (
 	"leat/api"
 )
 
-// scratchPrefix begins the names of the channels that churn declares and checks.
+// scratchPrefix is the name prefix of the short-lived channels that the topology workload (churn) declares and checks.
 const scratchPrefix = "scratch-"
 
 // churn declares, binds and deletes channels. Names are never reused and every deletion requires an empty queue, so a
@@ -67,8 +67,8 @@ func (c *churn) holdLease() {
 	c.queues = append(c.queues, scratchQueue{name: name, filled: true})
 }
 
-// build declares an exchange that reaches a queue, directly or through its alternate exchange. It repeats each step
-// until that is confirmed, and never after.
+// build declares an exchange that routes to a queue, directly or through its alternate exchange. It retries each step
+// until it is confirmed, and never repeats a confirmed step.
 func (c *churn) build(ctx context.Context, name string, r *rand.Rand) bool {
 	durable, rest := r.IntN(2) == 0, name+"-rest"
 	steps := []func(*rabbit.Channel) error{

@@ -203,7 +203,8 @@ func (d releaseData) checkState(p *process, ignored ...string) {
 	p.Leat("link", "declare", "shop", "new", "--pattern", "#")
 }
 
-// check is checkState for the database that the release wrote, with its relay and its archive.
+// check asserts that a broker on the earlier release's own database has that release's data, and can keep working with
+// it. Unlike checkState, it also covers the relay and the archive.
 func (d releaseData) check(p *process) {
 	t := p.T
 	t.Helper()

@@ -17,7 +17,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// What a release has sealed, archived, dropped and erased raises no alarm, before or after the upgrade.
+// A log that an earlier release has sealed, archived, trimmed and erased messages from passes the integrity checks,
+// both before and after the upgrade.
 func TestUpgradeKeepsEvidence(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, program string) {
@@ -113,15 +114,16 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 		broker.Leat("archive", "--to", late)
 		verify(early, late)
 		broker.Leat(append([]string{"verify", "--chain"}, auditor...)...)
-		// The restored log must still verify, although the restore drops the old seals (log hashes), starting at a
-		// message that was erased only in the archive.
+		// The restored log must still verify, although one message was erased only in the archive, which makes the
+		// restore drop the old seals (log hashes) from that message onwards.
 		if restored, _ = restoreArchive(t, early); signs {
 			verifyRestored(t, restored, auditor...)
 		}
 	})
 }
 
-// order publishes a batch of three customers, settles their copies together, and seals the log after each step.
+// order publishes one message for each of three customers, then acks or nacks (as verb says) their copies in the queue
+// "orders". After each step, it seals the log, which extends its hash chain.
 func (r releasedBroker) order(name, verb string) []api.Published {
 	r.T.Helper()
 	const message = `{"payload":{"name":"%[1]s"},"routingKey":"%[1]s","headers":{"iban":"DE01"}}`

@@ -34,14 +34,14 @@ const (
 	upgradeWorkers = 4
 )
 
-// TestUpgradePause starts this build beside a busy broker of the last release. The pause is the longest time for which
-// a worker got no publish confirmed by either of them.
+// TestUpgradePause measures the downtime of an upgrade, by starting this build while a broker of the latest release is
+// under load. The pause is the longest time that any worker went without a publish confirmation from either broker.
 func TestUpgradePause(t *testing.T) {
 	t.Parallel()
 	releases := strings.Fields(outputOf(t, "../../../../.ci/released"))
 	last := releases[len(releases)-1]
 	program := filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", last)), "leat")
-	clitest.Program(t) // so that it is not compiled during the traffic
+	clitest.Program(t) // build the binary now, so that compiling it does not disturb the measurement
 	for size := range strings.SplitSeq(cmp.Or(*upgradeMessages, "1000"), ",") {
 		t.Run(size, func(t *testing.T) {
 			messages, err := strconv.Atoi(size)

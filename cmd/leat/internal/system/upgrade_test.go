@@ -44,9 +44,9 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 	})
 }
 
-// The objects of an application, with the grants that the releases' manuals ask for. Roles belong
-// to the server, so the test borrows a built-in one. One function is in schema leat, where the role
-// of a data folder creates its objects by default.
+// applicationSQL creates an application's own views and functions on top of Leat's, with the grants that earlier
+// releases document. Roles are server-wide, so it uses the built-in pg_monitor instead of creating one. One function is
+// in schema leat, which is the database role's default schema when Leat runs from a data folder.
 const applicationSQL = `
 grant usage on schema leat to pg_monitor;
 grant select, insert, update, delete on all tables in schema leat to pg_monitor;
@@ -195,7 +195,8 @@ func TestUpgradeKeepsUsersAndSchedules(t *testing.T) {
 		if !hasUsers {
 			return
 		}
-		// The old broker cannot be recognized by its session name. Its writes must either be rejected or be correct.
+		// The old broker is still running, because the upgrade cannot detect it by its database session name. Any write
+		// through it must either be rejected or leave the data consistent.
 		command(t.Context(), "", "user", "create", "bob", "--token", "--url", old.URL, "--token-file", file)
 		broker.Leat("verify", "--token-file", file)
 		broker.Leat("rebuild", "--token-file", file)

@@ -46,8 +46,9 @@ type keyCall struct {
 	unknown  bool // an append without a response
 }
 
-// keyModel is the linearizability model of a key. Its state is the key's payloads, each followed by a comma. An append
-// without a response never returns, so one that was not stored can be ordered last.
+// keyModel is the linearizability model of a routing key. Its state is the key's payloads, each followed by a comma. An
+// append that got no response is modelled as never returning, so if it was not stored, the checker can order it after
+// all other calls.
 var keyModel = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, _ any) (bool, any) {
@@ -96,7 +97,7 @@ func (h *keyHistory) update(ctx context.Context, broker *client.Client) {
 
 	began = h.clock.Add(1)
 	c.payload, c.expected = fmt.Sprint(began), page.Version
-	// Append would repeat a lost request at the address of the killed broker.
+	// Use PublishBatch, because the client's Append would keep retrying against the address of the killed broker.
 	result, err := broker.PublishBatch(ctx, "s", client.Batch{
 		Messages: []api.Message{{RoutingKey: c.key, ExpectedVersion: &c.expected, Payload: []byte(c.payload)}},
 	})

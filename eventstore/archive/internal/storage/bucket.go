@@ -69,7 +69,8 @@ func (b *bucket) with(ctx context.Context) *bucket {
 	return &same
 }
 
-// failed names the file in an error. A missing bucket is not a missing file: it must not look like an empty archive.
+// failed translates an S3 error, and adds the file's name to it. A missing bucket is not reported as fs.ErrNotExist,
+// because it would then look like an empty archive.
 func (b *bucket) failed(op, name string, err error) error {
 	if err == nil {
 		return nil
@@ -173,7 +174,8 @@ func (b *bucket) putIf(name string, data []byte, old Version) (Version, error) {
 func (b *bucket) Swap(name string, data []byte, old Version) (Version, error) {
 	version, err := b.putIf(name, data, old)
 	if errors.Is(err, ErrChanged) {
-		// If a response is lost, the retry fails on what the first attempt has written.
+		// Treat the conflict as success if the object already holds our data: after a lost response, the retry
+		// conflicts with our own first attempt.
 		if stored, version, err := b.Load(name); err == nil && bytes.Equal(stored, data) {
 			return version, nil
 		}

@@ -98,7 +98,8 @@ func (d directory) Remove(name string) error {
 // that of a directory.
 const lockName = "lock"
 
-// Share is Create for a store that has writers on several hosts.
+// Share prepares a store for writers on several hosts. For a directory, it creates the directory if needed, and adds a
+// lock file that works across NFS.
 func Share(s Store) error {
 	if err := s.Create(); err != nil || s.Leased() {
 		return err

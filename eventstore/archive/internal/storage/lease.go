@@ -16,7 +16,8 @@ const (
 	renewal   = 2 * time.Second
 )
 
-// Lock takes a lease, and renews it until unlock. The lease only keeps writers from wasting each other's work.
+// Lock takes a lease on the archive, and renews it until unlock is called. The lease only prevents duplicated work.
+// Correctness relies on the conditional writes of Swap.
 func (b *bucket) Lock() (unlock func() error, err error) {
 	version, err := b.acquire()
 	if err != nil {
@@ -46,7 +47,8 @@ func (b *bucket) Lock() (unlock func() error, err error) {
 // leaseText returns random content for the lease object, so that each write gives it a new version.
 func leaseText() []byte { return fmt.Appendf(nil, "{\"lease\": %q}\n", rand.Text()) }
 
-// acquire watches an existing lease until it is released, renewed or expired.
+// acquire takes the archive's lease. If another writer holds it, acquire waits until it is released or expires, and
+// returns ErrLocked if it is renewed instead.
 func (b *bucket) acquire() (Version, error) {
 	var first Version
 	for began := time.Now(); ; {

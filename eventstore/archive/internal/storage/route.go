@@ -29,7 +29,7 @@ var regionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,62}$`)
 func (r *router) RoundTrip(req *http.Request) (*http.Response, error) {
 	region, _ := r.region.Load().(string)
 	authorization := req.Header.Get("Authorization")
-	if region == "" || !strings.Contains(authorization, "/s3/aws4_request") { // credential requests also use this transport
+	if region == "" || !strings.Contains(authorization, "/s3/aws4_request") { // pass non-S3 requests, such as those that fetch credentials, through unchanged
 		return r.next.RoundTrip(req)
 	}
 	if host := r.host(region); host != req.URL.Host || !strings.Contains(authorization, "/"+region+"/s3/aws4_request") {
@@ -47,7 +47,7 @@ func (r *router) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	if actual := regionOf(response); actual != region && regionPattern.MatchString(actual) {
 		r.region.Store(actual)
-		response.StatusCode = http.StatusServiceUnavailable // only the library can rewind the body, so it has to retry
+		response.StatusCode = http.StatusServiceUnavailable // fake a 503 so that the S3 library retries, since only it can rewind the request body
 	}
 	return response, nil
 }

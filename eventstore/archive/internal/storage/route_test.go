@@ -45,7 +45,7 @@ func TestHostsAndRegions(t *testing.T) {
 	for name, c := range map[string]struct {
 		variables, profile string
 		refusal            int
-		first, then        string // expected requests; first is set only if one goes to the wrong region before that
+		first, then        string // expected requests: an initial one to the wrong region, if any, and the correct one
 	}{
 		"a region":        {variables: "AWS_REGION=eu-west-1", then: "logs.s3.eu-west-1.amazonaws.com/ eu-west-1"},
 		"a future region": {variables: "AWS_REGION=xx-south-9", then: "logs.s3.xx-south-9.amazonaws.com/ xx-south-9"},

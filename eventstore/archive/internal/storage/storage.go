@@ -27,7 +27,7 @@ type Store interface {
 	ReadFile(name string) ([]byte, error)
 	// List returns the size of each file.
 	List() (map[string]int64, error)
-	// Write stores what write puts into a temporary local file. Readers see all of it or nothing.
+	// Write stores a file atomically. The write callback supplies the content by filling a temporary local file.
 	Write(name string, write func(*os.File) error) error
 	// Remove deletes a file, if it exists.
 	Remove(name string) error
@@ -36,7 +36,7 @@ type Store interface {
 	Lock() (unlock func() error, err error)
 	// Leased reports whether the lock can expire under a writer that is still running. Only Swap stops such a writer.
 	Leased() bool
-	// Load is ReadFile for a file that Swap replaces.
+	// Load returns a file's content and its current version, which a later Swap needs.
 	Load(name string) ([]byte, Version, error)
 	// Swap replaces a file. A leased store returns ErrChanged unless the file still has the old version, which is "" for a
 	// missing file. No two writers may pass the same data.

@@ -42,8 +42,8 @@ const browser = ['chromium', 'chromium-browser', 'google-chrome'].find((name) =>
   }
 })
 
-// The page reaches the broker through the server that it comes from. It may also read from the broker itself, whose origin is
-// another one, with a ticket.
+// The test page calls the broker through its own origin, which acts as a proxy. It also subscribes to the broker
+// directly, cross-origin, with a ticket (a single-use credential).
 const page = (token: string, url: string) => `<!doctype html><script type="module">
 import { Client } from '/dist/index.js'
 const got = []

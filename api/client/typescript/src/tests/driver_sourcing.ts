@@ -1,4 +1,4 @@
-// The jobs of python/tests/test_event_sourcing.py.
+// Runs the TypeScript client calls that the tests in python/tests/test_event_sourcing.py request.
 
 import { type Client, EventData, type HistoryAfter, type LeatError, type Snapshot } from '../index.js'
 

@@ -1,4 +1,5 @@
-// node exports.js NEW OLD... prints a JSON list for each entry point OLD, with what NEW no longer offers. make compat runs it.
+// Usage: node exports.js NEW OLD... For each OLD entry point, prints a JSON list of the exports that NEW no longer
+// offers. Run by "make compat".
 
 import assert from 'node:assert/strict'
 import { dirname } from 'node:path'
@@ -83,7 +84,7 @@ function* breaks(name: string, before: ts.Type, after: ts.Type): Generator<strin
   }
 }
 
-// Code that fails to compile gets the type any, which would look compatible with every release.
+// Fail on compile errors. Code that does not compile is typed as "any", which would look compatible with every release.
 const folder = dirname(entries[0] ?? '')
 const sources = program
   .getSourceFiles()

@@ -1,4 +1,5 @@
-// The test kit, and publishing in the caller's transaction, which is easiest to observe with it.
+// Tests of the test kit (TestBroker). Publishing inside the caller's database transaction is also tested here, because
+// the kit makes it easy to observe.
 
 import assert from 'node:assert/strict'
 import { join } from 'node:path'

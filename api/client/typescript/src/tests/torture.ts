@@ -2,8 +2,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { broker, Cutter, quiet, until } from './broker.js'
 
-// Every connection breaks after 100 bytes to 1 MB in one of its directions: in handshakes, requests, responses and frames. And
-// the broker is killed.
+// A proxy cuts each connection after 100 bytes to 1 MB in one direction, so that handshakes, requests, responses and
+// frames all get interrupted. The test also kills the broker.
 test('broken connections lose nothing and double nothing', async () => {
   const direct = quiet()
   await direct.declare('torn', { policy: { lease: '2s', maxDeliveries: 0, retry: { maxDelay: '1s' } } }) // unlimited deliveries, since each disconnect uses one
