@@ -157,8 +157,9 @@ test('the broker goes away in the middle of a recovery', async ({ page, own: bro
   await broker.kill()
   await expect(dialog).toContainText(/The broker went away. Before, \d+,000 dead letters were recovered/)
   await broker.restart()
-  await broker.sql(`select pg_terminate_backend(pid) from pg_stat_activity where wait_event = 'PgSleep';
-    drop function public.stall cascade`)
+  // Dropping the trigger would lock the log and its partitions, and could deadlock with the broker's readers.
+  await broker.sql('create or replace function public.stall() returns trigger language plpgsql as $$ begin return new; end $$')
+  await broker.sql(`select pg_terminate_backend(pid) from pg_stat_activity where wait_event = 'PgSleep'`)
 
   // The remaining count is accurate again, and the recovery resumes from there.
   const left = async () => (await broker.api('GET', '/v1/channels/flood')).counts.dead
