@@ -14,15 +14,17 @@ export interface Emitter {
 }
 
 /** Without a listener, node-postgres ends the process when a connection breaks. The next query fails anyway. */
-export function ignore(): void {}
+function ignore(): void {}
 
-const guarded = new WeakSet<Database>()
+const guarded = new WeakSet<object>()
 
 /** Adds that listener for good, because a connection can also break between two messages. */
-function guard(database: Database & Partial<Emitter>): Database {
+export function guard<T extends object>(database: T): T {
   if (!guarded.has(database)) {
     guarded.add(database)
-    database.on?.('error', ignore)
+    const emitter = database as { on?(event: string, listener: (client: object) => unknown): unknown }
+    emitter.on?.('error', ignore)
+    emitter.on?.('acquire', guard) // a pool's connection can break before the promise of connect resolves
   }
   return database
 }

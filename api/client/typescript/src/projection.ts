@@ -2,7 +2,7 @@
 
 import type { BatchOptions } from './consumer.js'
 import { LeatError } from './error.js'
-import { type Database, type Emitter, ignore } from './inbox.js'
+import { type Database, type Emitter, guard } from './inbox.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { pauses, sleep } from './pauses.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
@@ -75,7 +75,7 @@ export class Projection<T> {
     const { stream, point, signal } = this
     const { pool, partitions, maxBatch } = this.options
     let watching: Promise<unknown> | undefined
-    pool.on('error', ignore)
+    guard(pool)
     try {
       // Reach the database before subscribing, so that a projector that cannot connect does not take the replication
       // point from a healthy one.
@@ -90,7 +90,6 @@ export class Projection<T> {
     } finally {
       this.stop.abort()
       await watching
-      pool.off('error', ignore)
     }
     if (this.failure) {
       throw this.failure
@@ -144,7 +143,7 @@ export class Projection<T> {
   private async transact<R>(work: (tx: Connection) => Promise<R>): Promise<R> {
     const connection = await this.options.pool.connect().catch((error) => Promise.reject(new Outage(error)))
     let failed = true
-    connection.on('error', ignore)
+    guard(connection)
     try {
       await connection.query('begin')
       const result = await work(connection)
@@ -159,7 +158,6 @@ export class Projection<T> {
       throw connected && !temporary.test(stateOf(error)) ? error : new Outage(error)
     } finally {
       connection.release(failed) // after a failure, destroy the connection, which rolls back
-      connection.off('error', ignore)
     }
   }
 
