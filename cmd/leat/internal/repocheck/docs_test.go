@@ -112,8 +112,8 @@ func TestDocsNameTests(t *testing.T) {
 	require.NotZero(t, named)
 	for name := range tests {
 		for _, fault := range faultNumber.FindAllStringSubmatch(name, -1) {
-			listed := strings.Contains(texts["../../../../docs/internals/faults.md"], "\n| "+fault[1]+fault[2]+" |")
-			require.True(t, listed, "docs/internals/faults.md does not have the fault of %s", name)
+			listed := strings.Contains(texts["../../../../docs/internals/architecture.md"], "\n| "+fault[1]+fault[2]+" |")
+			require.True(t, listed, "docs/internals/architecture.md does not have the fault of %s", name)
 		}
 	}
 }
