@@ -15,7 +15,8 @@
 // Names are in camelCase, times are in UTC and have nanoseconds, and ids and positions are JSON numbers.
 //
 // NewContent puts a payload into the field payload if the content type is JSON, and the bytes are JSON that stays the
-// same inside another document. All other bytes go into payloadBase64.
+// same inside another document. All other bytes go into payloadBase64. A message whose JSON begins or ends with white
+// space has both fields, and payloadBase64 has the exact bytes.
 //
 // # What it does not do
 //

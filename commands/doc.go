@@ -101,6 +101,8 @@
 //
 // # Timeouts
 //
+//   - A delivery that times out while it waits for a synchronous standby counts as an attempt, and its messages are
+//     retried when their lease ends.
 //   - No lease is extended beyond a queue's processing timeout, so leaseUntil can be earlier than you asked for.
 //   - In a FIFO queue, prefetched messages of the same key are released with one that times out, so that they do not overtake it.
 //   - A new timeout reaches messages in flight with their next extension. A message that is overdue by then keeps the rest

@@ -61,8 +61,8 @@
 // leat_core.log_pins what holds a partition back. The checkpoint of the queue views is such a pin, and is renewed.
 //
 // leat.log_begin refers to the log.dropped event, where verification begins. That event keeps the state of streams,
-// replication points and circuits at its position. A state of the past, from before it, may contain messages whose first
-// events are gone.
+// replication points and circuits at its position. A point-in-time query about an earlier moment may find messages
+// whose first events are gone.
 //
 // A partition that was dropped by hand leaves positions that no partition covers (leat.log_gaps). Store.Maintain logs an
 // error, queries refuse to read there, and TrimGaps makes streams begin after the gap. The partition for new events is
@@ -116,7 +116,9 @@
 // A B-tree on the routing key would slow down every publish, and could not be added to an existing partition without
 // blocking it. So Leat keeps an index of its own, which the maintenance task "key index" writes after the commits, up to the
 // settled position. key_index.sql describes its layout. Readers scan whatever it does not cover yet, and check each event,
-// because hashes may collide. The empty routing key is not indexed. If a partition is dropped by hand, the hashes of its
+// because hashes may collide. The empty routing key is not indexed. The index is not sealed: leat verify compares it
+// with the log, and leat rebuild has the wrong parts written again.
+// If a partition is dropped by hand, the hashes of its
 // keys stay out of an erasure's reach until leat rebuild.
 //
 // # Compaction

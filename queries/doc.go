@@ -71,9 +71,8 @@
 // A copy is searched in the 100,000 message.copied events, and 10,000,000 positions, after its
 // id. This is also the cost of an id that does not exist.
 //
-// A query as of a moment reads the log up to that moment. It starts at the checkpoint of the
-// queue views, if that is older. Each event takes about 8 µs of server time, and each message
-// of the channel 200 bytes of memory. So only one such query runs at a time, and it is
+// A query as of a moment replays the events since the last view snapshot before it. That is slow while the
+// snapshots of an existing log are still being taken. So only one such query runs at a time, and it is
 // cancelled after a minute.
 //
 // # When things fail

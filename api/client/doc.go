@@ -55,7 +55,8 @@
 // them to the server. A new connection begins after the received messages, and drops messages
 // that come again. Consume works in the same way, with a consumer and a settlementWriter. But
 // here the server takes back all messages of a lost connection, so the client cancels the
-// contexts of their handlers.
+// contexts of their handlers. Only if the broker has announced the close, as at a restart, do running
+// handlers keep their messages.
 //
 // # What it does not do
 //

@@ -1,13 +1,13 @@
-// Package async maintains the asynchronous projections. These are views that follow the log
+// Package async maintains the asynchronous projections. These are read models that follow the log
 // after the commits, in transactions of their own. Commands do not know them.
-// docs/guides/read-models.md and docs/operations/monitoring.md describe how to use and operate them.
+// docs/operations/monitoring.md describes how to use and operate them.
 //
 // # Guarantees
 //
 //   - Each event counts exactly once in each projection, even if a batch is killed at any step.
 //     The effects and the checkpoint are committed together (TestExactlyOnceKilledAtEveryStep,
 //     TestExactlyOnceStoppedAtAnyMoment, TestManyBrokersTakeEachBatchOnce).
-//   - The views equal a fold of the log, message by message (TestStatisticsEqualTheLog).
+//   - The projections equal a fold of the log, message by message (TestStatisticsEqualTheLog).
 //   - When Stop returns, no batch is running (TestStopAndStart).
 //   - After a restore from a dump, or a crash of the server, projections continue where they
 //     were (TestRestoredAndKilled).
@@ -18,7 +18,7 @@
 //
 //	wake ─▶ backoff ─▶ subscriber of watermill-sql ─▶ router ─▶ runner ─▶ Projection.Apply, of each
 //	          ▲          │ 1. nextSQL: lock the                    │ 2. read the range once,
-//	          └──────────┤    checkpoints, choose a range          │    write the views
+//	          └──────────┤    checkpoints, choose a range          │    write the rows
 //	                     └ 3. move the checkpoints, commit ◀─ ack ─┘
 //
 // Projections at the same position share a batch, so they read the log once. A projection that
@@ -57,7 +57,7 @@
 //
 // # Generations
 //
-// Each row of a view belongs to a generation. A rebuild makes a second generation from the
+// Each row of a projection belongs to a generation. A rebuild makes a second generation from the
 // beginning of the log, while queries read the live one. When the second generation has caught
 // up, it replaces the live one in the transaction of a batch. Then the rows of the old
 // generation are removed. A newer Version of the code starts such a rebuild.
@@ -75,16 +75,16 @@
 // stores which keys fail, and why. Causes stores which messages name a message as their cause,
 // and counts them by pairs of channels.
 //
-// Measured here, for the first three together, with messages that are published, delivered and acked
-// in batches of 100: 3.5 µs of processor time for each message, 1.6 µs of them in PostgreSQL.
+// The cost of the first three together, with messages that are published, delivered and acked
+// in batches of 100: 3.5 µs of CPU time for each message, 1.6 µs of them in PostgreSQL.
 // They catch up at more than 60,000 messages/s (BenchmarkCatchUp).
 //
 // # When things fail
 //
-// After a temporary error, such as a lost connection, a time-out, a lock or a full disk, the
+// After a temporary error, such as a lost connection, a timeout, a lock or a full disk, the
 // batch is tried again. The wait is 50 ms to 5 s, and batches become smaller. For any other
 // error, savepoints help to find the one event that causes it. The projection keeps the effects
-// of all earlier events and waits at this event (projection.failed), until a person retries or skips it.
+// of all earlier events and waits at this event (projection.failed), until an operator retries or skips it.
 // The other projections continue (TestPoisonStopsOneProjection).
 //
 // If the service cannot find out which projections to run, it tries again in the same way
@@ -92,7 +92,8 @@
 //
 // # What it does not do
 //
-// It never removes rows of a live generation. There is a row for each channel and minute with
+// Only log retention and erasure remove rows of a live generation.
+// There is a row for each channel and minute with
 // traffic, for each consumer and channel, and for each key and reason of failures. A rebuild
 // knows only the events that are still in the log.
 //

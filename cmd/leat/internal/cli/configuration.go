@@ -173,7 +173,8 @@ func configHistoryCommand(c *cli) *cobra.Command {
 		Use:   "history [channel]",
 		Short: "Show who changed what, newest first",
 		Long: "Show who changed channels, links, relays, mirrors, schedules, users and tokens, newest first. With a channel,\n" +
-			"show only that channel and what is attached to it. Only administrators see users and tokens.",
+			"show only that channel and what is attached to it. Only administrators see users and tokens.\n\n" +
+			"The history reaches back as far as the log does.",
 	}
 	var filter client.RevisionsFilter
 	flags := cmd.Flags()

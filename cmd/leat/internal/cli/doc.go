@@ -4,8 +4,8 @@
 //
 // serve.go reads the settings of the broker, and api/server runs it. Each other command has
 // a file with the name of its noun. Most commands use a running broker through api/client.
-// Only verify, rebuild and migrate can use a database instead. bench starts its own broker if
-// none responds.
+// migrate and restore use a database instead, as verify, rebuild and doctor can. Some commands can read an
+// archive. bench starts its own broker if none responds.
 //
 //	root.go ─▶ cobra ─▶ cli.remote ─▶ api/client ─▶ HTTP ─▶ api/server
 //	                 └▶ onViews, migrate ─▶ projections, migrations ─▶ the database

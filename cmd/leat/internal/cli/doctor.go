@@ -18,9 +18,35 @@ func doctorCommand(c *cli) *cobra.Command {
 		Long: "Examine a database, its server, and the rights of the role in its URL. There is a line for each check: ok, or what\n" +
 			"is wrong, why it matters, and the SQL or the command that fixes it. The exit code is 0 only if nothing is wrong.\n\n" +
 			"It also evaluates the alert rules, and so finds stuck queues, replication points and mirrors.\n\n" +
-			"With --database-url, the command needs no broker. A broker also knows its disk and its maintenance tasks.\n\n" +
+			"With --database-url, the command needs no broker. A broker also knows its disk and its background tasks.\n\n" +
 			"The check 'views' compares only a sample of up to 1,500 recent messages with the log; leat verify compares all.\n" +
-			"With a large backlog, the check 'queues' reads only the front of each queue, and reports a lower bound.",
+			"With a large backlog, the check 'queues' reads only the front of each queue, and reports a lower bound.\n\n" +
+			"What the checks detect:\n" +
+			"  connection   a failing connection, or statement pooling\n" +
+			"  clock        clock skew of more than a second\n" +
+			"  schema       an outdated server or schema\n" +
+			"  rights       missing roles or privileges\n" +
+			"  durability   settings and standbys that risk data loss\n" +
+			"  autovacuum   tables that are not vacuumed\n" +
+			"  horizon      an old snapshot or replication slot that holds vacuum back\n" +
+			"  log          an open transaction that holds up readers of the log\n" +
+			"  partitions   missing partitions of the log\n" +
+			"  indexes      invalid indexes\n" +
+			"  connections  a connection limit that is too low\n" +
+			"  locks        a lock table that is half full, or too small for the log\n" +
+			"  streams      missing settings for logical replication\n" +
+			"  slots        abandoned or lagging replication slots\n" +
+			"  views        queue views that are lost, or differ from the log\n" +
+			"  queues       alerts about queues; dead letters and open circuits are only notices\n" +
+			"  readers      alerts about points, projections, relays, mirrors and schedules\n" +
+			"  flows        a chain of causes that has grown by 100 messages within five minutes\n" +
+			"  disk         low disk space\n" +
+			"  memory       a broker at 80% of its memory limit; with a superuser, PostgreSQL's sessions too\n" +
+			"  retention    what holds space in the log, for information\n" +
+			"  archive      a continuous archive that fails, lags or is damaged\n" +
+			"  evidence     whether checkpoints are signed; an unsigned log passes\n" +
+			"  replica      a read replica without hot_standby_feedback\n" +
+			"  tasks        background tasks that fail",
 	}
 	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
 		found, err := k.Examine(ctx)

@@ -24,7 +24,8 @@ func eraseCommand(c *cli) *cobra.Command {
 			"that published an erased message, lose their payloads.\n\n" +
 			"With --archive, the command also erases the messages that only the archive has, and keeps up to 1 GiB of its\n" +
 			"files in TMPDIR meanwhile. Name the broker's continuous archive to wait for the erasure there. An archive that\n" +
-			"the log can no longer continue does not get the log's earlier erasures.",
+			"the log can no longer continue does not get the log's earlier erasures.\n\n" +
+			"Without --archive, the next leat archive rewrites the files, but only for the messages that were found in the log.",
 		Example: `  leat erase --key customer-4711 --reason 'request of the customer' --dry-run
   leat erase --header customer=4711 --archive /backup/leat --yes
   leat erase --id 1234 --with-effects

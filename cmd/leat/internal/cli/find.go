@@ -18,7 +18,7 @@ func findCommand(c *cli) *cobra.Command {
 		Long: "Find messages, the newest first, and show what became of them. The messages were published to the channels, or\n" +
 			"copied there; the argument is a pattern, such as orders.#, where * is one word and # any number of words.\n" +
 			"A search by --key or --dedup-id uses an index, and covers the whole log. Any other scans the log, and goes\n" +
-			"back a day unless you give --since or --from. leat trace tells more of a message.\n" +
+			"back a day unless you give --since or --from. leat trace shows a message's history.\n" +
 			"Exit code 4: no message was found.",
 		Example: `  leat find --key order-4711
   leat find --text 4711

@@ -23,6 +23,8 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"other channels, and list those whose effect is missing, repeated or late. A message is due when it is finished, or older\n" +
 			"than --within. Dead, cancelled and expired messages, and those still under way, are counted apart.\n" +
 			"Exit code 3: there are differences.\n\n" +
+			"  - A message is finished when it, and all that it has led to, was acked, discarded, dropped by a full queue, or\n" +
+			"    routed by an exchange.\n" +
 			"  - An effect that names several messages counts for each of them.\n" +
 			"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
 			"  - A dead letter that was recovered, redriven or corrected is judged by what happened next. If a copy or a\n" +
@@ -34,7 +36,7 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"    their messageId, as the clients do.\n" +
 			"  - A name stands for all channels that have had it.\n" +
 			"  - If retention has dropped the beginning of the period, the command checks the rest and says so.\n" +
-			"  - Only settled and indexed events are judged. The line 'as of' says how far that is. It falls behind, with a\n" +
+			"  - The newest events may not be judged yet. The line 'as of' says how far the check goes. It falls behind, with a\n" +
 			"    warning, while a transaction that has published is open, or if the projection 'causes' lags by more than\n" +
 			"    100,000 events.\n" +
 			"  - You need the read right on the channels that you name. Other channels are followed too, but the result shows\n" +

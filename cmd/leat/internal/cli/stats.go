@@ -14,7 +14,7 @@ func statsCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "stats [channel]",
 		Short: "Show channel statistics and latencies",
-		Long: "Show statistics of channels in the last hour, or in another time: counts, and the time from the publish, or\n" +
+		Long: "Show statistics of channels in the last hour, or in another period: counts, and the time from the publish, or\n" +
 			"from the due time, to the first delivery and to the ack. Percentiles have an error of at most 1 %.\n" +
 			"-o json has all counts.",
 	}

@@ -30,7 +30,7 @@ func verifyCommand(c *cli) *cobra.Command {
 	var v verification
 	flags := cmd.Flags()
 	flags.IntVar(&v.limit, "limit", 100, "show at most this many differences, 1 to 1000")
-	flags.BoolVar(&v.fromCheckpoint, "from-checkpoint", false, "compare only the queues, with the events after the last view snapshot")
+	flags.BoolVar(&v.fromCheckpoint, "from-checkpoint", false, "compare only the queues, and only from the recent copy of them at which a rebuild would start")
 	flags.BoolVar(&v.chain, "chain", false, "compare the log with its seals")
 	flags.StringVar(&v.expect, "expect", "", "with --chain: a digest that a seal must have")
 	flags.StringVar(&v.proof, "proof", "", "verify this file of leat trace --proof; - is standard input")

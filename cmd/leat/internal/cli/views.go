@@ -145,8 +145,9 @@ func rebuildCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rebuild",
 		Short: "Rebuild the read models from the log",
-		Long: "Rebuild the read models from the log. Polls and settlements wait meanwhile; publishes do not. The rebuild\n" +
-			"begins when no open transaction uses the views. Until then, other requests continue.",
+		Long: "Rebuild the read models from the log. Meanwhile publishes continue, but polls and settlements can fail\n" +
+			"with views_rebuilding. Passwords and tokens stay as they are.\n\n" +
+			"The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
 	}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait for open transactions that use the views; then the error names the session")
 	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
