@@ -64,6 +64,7 @@ type FlowMessage struct {
 	DeliveredAt     *time.Time         `json:"deliveredAt,omitempty" doc:"time of the first delivery from a queue"`
 	SettledAt       *time.Time         `json:"settledAt,omitempty" doc:"when the message left its queue, or became a dead letter"`
 	Reason          string             `json:"reason,omitempty" doc:"dead: why the message became a dead letter"`
+	Cancelled       bool               `json:"cancelled,omitempty" doc:"purged: true if the message was cancelled, by id or by routing key"`
 
 	Publisher string `json:"publisher,omitempty" doc:"client that published the message, or whose request made the copy"`
 	Type      string `json:"type,omitempty" doc:"its header type, ce-type or amqp-type"`

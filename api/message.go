@@ -78,6 +78,7 @@ type StoredMessage struct {
 	Detail      string          `json:"detail,omitempty" doc:"dead: the reason that its last consumer gave"`
 	ErrorClass  string          `json:"errorClass,omitempty" doc:"dead: the error class that its last consumer gave"`
 	DiedAt      *time.Time      `json:"diedAt,omitempty" doc:"dead: when the message became a dead letter"`
+	Cancelled   bool            `json:"cancelled,omitempty" doc:"purged: true if the message was cancelled, by id or by routing key"`
 
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" nullable:"false" doc:"messages that caused this one, or the origin of this copy"`
 }

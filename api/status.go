@@ -20,8 +20,8 @@ type Status struct {
 	SettledPosition domain.Position `json:"settledPosition" doc:"up to this position, every event is committed or rolled back; readers of the log stop here"`
 	SettledHolder   *Holder         `json:"settledHolder,omitempty" doc:"oldest open transaction that has appended events; the settled position waits for its end"`
 	PartitionedTo   domain.Position `json:"partitionedTo" doc:"the log has partitions for all positions below this one; the broker keeps it ahead of lastPosition"`
-	Checkpoint      domain.Position `json:"checkpoint" doc:"position from which a rebuild would start; 0 if there is no view snapshot"`
-	CheckpointAt    *time.Time      `json:"checkpointAt,omitempty" doc:"when the view snapshot was written"`
+	Checkpoint      domain.Position `json:"checkpoint" doc:"position from which a rebuild would start; 0 if the queue views have no checkpoint"`
+	CheckpointAt    *time.Time      `json:"checkpointAt,omitempty" doc:"when that checkpoint was written"`
 	Disk            Disk            `json:"disk"`
 	Archive         *Archive        `json:"archive,omitempty" doc:"archive that the brokers write continuously; absent if there is none"`
 	Configuration   *Applied        `json:"configuration,omitempty" doc:"configuration that was applied last; absent if there was none"`

@@ -51,6 +51,7 @@ type FlowMessage struct {
 	DeliveredAt *time.Time // time of the first delivery
 	SettledAt   *time.Time // when it left its queue, or died
 	Reason      string     // why it was dead-lettered, if it was
+	Cancelled   bool       // it was purged by a cancellation
 
 	Publisher string // the client that has published it, or made the copy
 	Type      string // its header type, ce-type or amqp-type
@@ -139,7 +140,7 @@ func (r *relative) inFlow() FlowMessage {
 	}
 	switch r.State {
 	case Dead, Acked, Discarded, Purged, Expired, Redriven:
-		m.SettledAt, m.Reason = &r.changed, r.folded.Reason
+		m.SettledAt, m.Reason, m.Cancelled = &r.changed, r.folded.Reason, r.folded.Cancelled
 	default:
 	}
 	return m

@@ -187,6 +187,9 @@ where case o.outcome
 end
 order by m.n, p.name`
 
+// retrying begins the error of a replication point that will try a message again.
+const retrying = "retrying"
+
 // stepsOfPoints returns a FlowStep for each replication point that has yet to process one of the given stream messages,
 // or has parked it (set it aside after a failure).
 func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowStep, error) {
@@ -213,7 +216,7 @@ func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowSt
 		case point.Paused != "":
 			step.Error = failureText("paused", point.Paused)
 		case reason.Valid:
-			step.Error = failureText("retrying", reason.String)
+			step.Error = failureText(retrying, reason.String)
 		}
 		return step, nil
 	}, stepsOfPointsSQL, channels, offsets, positions)

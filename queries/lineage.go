@@ -3,6 +3,7 @@ package queries
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"leat/eventstore"
 )
@@ -13,6 +14,9 @@ type Lineage struct {
 	OriginID  eventstore.MessageID
 	Members   []Member // each after its parent; copies are in the order of their ids
 	Truncated bool     // parts were left out; members have the cursors to read them
+	// PointFailures lists the replication points that are retrying a member, have parked it, or have stopped at or before
+	// it. It is filled only if the filter asks for it.
+	PointFailures []FlowStep
 }
 
 // Member is one message in a lineage: the original, a copy or a correction.
@@ -43,6 +47,8 @@ const (
 type LineageFilter struct {
 	Cursor string // the message's NextCopies from an earlier result, to list more of its copies
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit; members between the origin and the message do not count
+
+	PointFailures bool // fill Lineage.PointFailures
 }
 
 // Lineage returns the family of a message, starting at its origin. The result is the same for each member. For a large
@@ -53,7 +59,10 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 	if err != nil {
 		return Lineage{}, err
 	}
-	var l Lineage
+	var (
+		l        Lineage
+		streamed []beginning
+	)
 	err = q.fromHistory(ctx, func(q *Queries) error {
 		path, err := q.ancestry(ctx, id, maxAncestors)
 		if err == nil && len(path) == 0 {
@@ -64,27 +73,45 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 			// as truncated.
 			l = Lineage{MessageID: id, OriginID: path[len(path)-1].Origin, Truncated: path[len(path)-1].Parent != 0}
 			slices.Reverse(path)
-			err = q.family(ctx, &l, path, eventstore.MessageID(after), limit)
+			streamed, err = q.family(ctx, &l, path, eventstore.MessageID(after), limit)
 		}
 		return err
 	})
+	if err == nil && f.PointFailures && len(streamed) > 0 && q.pool != nil { // an archive has no points
+		l.PointFailures, err = q.failuresOfPoints(ctx, streamed)
+	}
 	return l, wrap(err, "read lineage of message %d", id)
 }
 
-func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, after eventstore.MessageID, limit int) error {
+// family fills in the members of a lineage, and returns those that have entered a stream.
+func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, after eventstore.MessageID, limit int) (streamed []beginning, err error) {
 	depth := 0
 	if after != 0 {
 		depth = len(path) - 1
 	}
 	f := &family{queries: q, members: map[eventstore.MessageID]*relative{}, left: limit}
 	if err := f.grow(ctx, path[depth:], after); err != nil {
-		return err
+		return nil, err
 	}
 	f.members[path[depth].ID].list(depth, func(m Member) {
 		l.Members = append(l.Members, m)
 		l.Truncated = l.Truncated || m.NextCopies != "" || m.NextEvents != ""
+		if m.State == Streamed || m.State == Trimmed {
+			streamed = append(streamed, f.members[m.ID].begun)
+		}
 	})
-	return nil
+	return streamed, nil
+}
+
+// failuresOfPoints is like stepsOfPoints, but omits the points that only lag or are paused.
+func (q *Queries) failuresOfPoints(ctx context.Context, streamed []beginning) (failures []FlowStep, err error) {
+	steps, err := q.stepsOfPoints(ctx, streamed)
+	for _, step := range steps {
+		if step.Status == StepFailed || strings.HasPrefix(step.Error, retrying) {
+			failures = append(failures, step)
+		}
+	}
+	return failures, err
 }
 
 // FamilyHistory returns a message's origin and its copies, up to MaxLimit, with their events. Unlike Lineage, it goes

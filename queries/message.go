@@ -178,6 +178,9 @@ func (m *Message) apply(e *eventstore.Event, known effects) {
 		at := e.At
 		m.DiedAt, m.ExpiresAt = &at, nil
 		m.Reason, m.Detail, m.ErrorClass = death(e.Data)
+	case m.State == Purged:
+		reason, _, _ := death(e.Data)
+		m.Cancelled = reason == "cancelled"
 	}
 	m.Owner, m.Delivery = "", 0
 }
@@ -193,7 +196,7 @@ func routeCause(data json.RawMessage) string {
 	return d.Cause
 }
 
-// death reads the data of a message.dead_lettered event.
+// death reads from the data of an event why a message has failed or was removed.
 func death(data json.RawMessage) (reason, detail, class string) {
 	var d struct {
 		Reason     string `json:"reason"`

@@ -56,6 +56,7 @@ type Message struct {
 	ContentType string
 	Headers     json.RawMessage
 	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
+	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
 }
 
 // WholePayload reads payloads of any size.

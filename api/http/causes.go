@@ -92,6 +92,7 @@ func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
 		DeliveredAt:     utc(m.DeliveredAt),
 		SettledAt:       utc(m.SettledAt),
 		Reason:          m.Reason,
+		Cancelled:       m.Cancelled,
 		Publisher:       m.Publisher,
 		Type:            m.Type,
 		Preview:         m.Preview,

@@ -67,9 +67,7 @@ func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flo
 			case !s.may(c, access.Read, step.Channel):
 				hidden[status] = true
 			case len(flow.Unfinished) < mostUnfinished:
-				flow.Unfinished = append(flow.Unfinished, api.FlowStep{
-					MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: status, State: stateOf(step.State), Error: step.Error,
-				})
+				flow.Unfinished = append(flow.Unfinished, flowStepOf(step))
 			}
 		}
 	}
@@ -93,6 +91,10 @@ func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flo
 	default:
 		flow.Outcome, flow.Summary = api.FlowFinished, "The flow is finished."
 	}
+}
+
+func flowStepOf(step queries.FlowStep) api.FlowStep {
+	return api.FlowStep{MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: step.Status, State: stateOf(step.State), Error: step.Error}
 }
 
 // stepSummary says why the processing of one message in a flow has failed or is pending.

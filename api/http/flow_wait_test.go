@@ -107,6 +107,31 @@ func TestWaitingForAFlow(t *testing.T) {
 	s.awaited(reminder, "pending", "the projection causes is far behind")
 }
 
+func TestALineageShowsFailingPoints(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.declare("orders", `{"mode":"fifo"}`)
+	s.declare("books", `{"kind":"stream"}`)
+	s.must(201, "PUT", "/v1/links", `{"source":"orders","target":"books"}`)
+	const points = "/v1/streams/books/points/"
+	for name, change := range map[string]string{"totals": `{"maxAttempts":2}`, "idle": `{"paused":"maintenance"}`} {
+		s.must(201, "PUT", points+name, `{}`)
+		s.must(200, "PATCH", points+name, change)
+	}
+	path := fmt.Sprintf("/v1/messages/%d/lineage", s.effect("orders"))
+	lineage := func() api.Lineage { return read[api.Lineage](s.must(200, "GET", path, "")) }
+	require.Empty(t, lineage().PointFailures, "lag and pauses are not failures")
+
+	want := api.FlowStep{MessageID: lineage().Messages[1].MessageID, Channel: "books", Point: "totals"}
+	for _, outcome := range [][2]string{{"pending", "retrying: no account"}, {"failed", "offset 0 failed: no account"}} {
+		s.must(200, "POST", points+"totals/fail", `{"offset":0,"reason":"no account"}`)
+		want.Status, want.Error = outcome[0], outcome[1]
+		require.Equal(t, []api.FlowStep{want}, lineage().PointFailures)
+	}
+	reader := s.user("reader", "application", may("orders", "read"))
+	require.NotContains(t, string(reader.call("GET", path, "").body), "no account")
+}
+
 func TestAFlowSaysWhatItsMessagesAre(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"net/http"
+	"slices"
 
 	"leat/api"
 	"leat/queries"
@@ -66,7 +67,7 @@ func (s *server) getLineage(c *call) error {
 	if err != nil {
 		return err
 	}
-	filter := queries.LineageFilter{Cursor: c.query.text("cursor"), Limit: c.query.limit(queries.MaxLimit)}
+	filter := queries.LineageFilter{Cursor: c.query.text("cursor"), Limit: c.query.limit(queries.MaxLimit), PointFailures: true}
 	if c.query.err != nil {
 		return c.query.err
 	}
@@ -78,7 +79,14 @@ func (s *server) getLineage(c *call) error {
 	if err := s.allowRead(c, id, channelsOf(&family)...); err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, lineageOf(&family))
+	lineage := lineageOf(&family)
+	for _, step := range family.PointFailures {
+		shown := func(m queries.Member) bool { return m.ID == step.ID }
+		if len(lineage.PointFailures) < mostUnfinished && slices.ContainsFunc(family.Members, shown) {
+			lineage.PointFailures = append(lineage.PointFailures, flowStepOf(step))
+		}
+	}
+	return c.respond(http.StatusOK, lineage)
 }
 
 // channelsOf returns the channel of each message in a lineage.

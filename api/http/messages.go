@@ -254,6 +254,7 @@ func storedMessage(m *queries.Message, withPayload bool) api.StoredMessage {
 		LeaseUntil:      utc(m.LeaseUntil),
 		Owner:           m.Owner,
 		Reason:          m.Reason,
+		Cancelled:       m.Cancelled,
 		Detail:          m.Detail,
 		ErrorClass:      m.ErrorClass,
 		DiedAt:          utc(m.DiedAt),

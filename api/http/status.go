@@ -110,7 +110,7 @@ var verifyDoc = operation{
 	id: "verifyProjections", summary: "Compare the queue views with the log, message by message",
 	bodies: mayTake[struct{}](),
 	query: []parameter{
-		query[bool]("fromCheckpoint", "compare only the events since the last view snapshot; default false"),
+		query[bool]("fromCheckpoint", "compare only the events since the last checkpoint of the queue views; default false"),
 		query[int]("limit", "maximum number of differences, 1 to 1000; default 100"),
 	},
 	responses: ok[api.VerifyResult]("The differences."),

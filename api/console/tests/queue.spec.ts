@@ -53,6 +53,7 @@ test('the waiting messages of a key are cancelled', async ({ page, broker }) => 
   await broker.publish('keyed.reminders', { routingKey: 'a', payload: 2 })
   await broker.fail('keyed.reminders', 1, { delay: '1h' })
 
+  const { messages } = await broker.api('GET', '/v1/queues/keyed.reminders/messages?routingKey=a')
   await page.goto('/channels/keyed.reminders')
   await expect(page.getByRole('region', { name: 'Messages', exact: true })).toContainText('Delayed4of these, 1 retrying')
   await page.getByRole('button', { name: 'Cancel by key' }).click()
@@ -60,6 +61,8 @@ test('the waiting messages of a key are cancelled', async ({ page, broker }) => 
   await page.getByRole('dialog').getByRole('button', { name: 'Cancel by key' }).click()
   await expect(page.getByText('3 messages left the queue.')).toBeVisible()
   expect((await broker.api('GET', '/v1/queues/keyed.reminders/messages')).messages).toMatchObject([{ routingKey: 'b' }])
+  await page.goto(`/messages/${messages[0].messageId}`)
+  await expect(page.locator('.state').first()).toHaveText('cancelled')
 })
 
 test('a hung consumer loses its messages, and one of its connections is ended', async ({ page, broker }) => {

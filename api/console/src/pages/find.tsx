@@ -125,7 +125,7 @@ function Results({ of: request }: { of: Request }) {
             </td>
             <td>
               <Link href={`/messages/${m.messageId}`}>
-                <State of={m.state} />
+                <State of={m.state} cancelled={m.cancelled} />
               </Link>{' '}
               {m.detail && <Why of={{ detail: m.detail }} />}
             </td>

@@ -9,7 +9,7 @@ import { dataOf, type Event } from '../ui/event'
 import { Loading, Note, Page, Refused, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
-import { Ago, ChannelLink, gist, MessageLink, State, Trace } from '../ui/value'
+import { Ago, ChannelLink, channelPath, gist, MessageLink, State, Trace } from '../ui/value'
 import { Commands } from './message_commands'
 import { MessageFlow } from './message_flow'
 import { Life, useHistory } from './message_history'
@@ -47,7 +47,7 @@ function Story({ of: message }: { of: Message }) {
   const { events, complete, error } = useHistory(message, own, alone)
   const origin = members.find((m) => m.messageId === message.originMessageId && m !== own)?.events ?? events
   return (
-    <Page title={`Message ${id}`} about={<State of={state} />} actions={<Commands of={message} />}>
+    <Page title={`Message ${id}`} about={<State of={state} cancelled={message.cancelled} />} actions={<Commands of={message} />}>
       {family.error && !alone && <Refused error={family.error} />}
       {events.length > 0 && (
         <Note kind={state === 'dead' ? 'warn' : state === 'acked' ? 'good' : 'plain'}>
@@ -55,6 +55,12 @@ function Story({ of: message }: { of: Message }) {
           <Erased events={origin} />
         </Note>
       )}
+      {family.data?.pointFailures?.map(({ messageId, channel, point, error }) => (
+        <Note key={`${messageId} ${point}`} kind="warn">
+          Point <Link href={address(channelPath(channel), { query: { tab: 'points', point } })}>{point}</Link> of {channel} has
+          not processed {messageId === id ? 'it' : `message ${messageId}`}: {error}
+        </Note>
+      ))}
       {state === 'dead' && <Trace of={message.detail} />}
       <MessageFlow of={message} />
       <div class="beside">
@@ -265,6 +271,8 @@ const causes: Record<string, string> = {
   correction: 'correction',
 }
 
+const cancels = (event: Event) => event.kind === 'message.purged' && dataOf(event).reason === 'cancelled'
+
 /** The origin of a message and all copies, as a tree. */
 function Family({ of: members, here }: { of: Member[]; here: number }) {
   return (
@@ -274,7 +282,8 @@ function Family({ of: members, here }: { of: Member[]; here: number }) {
           <Link href={`/messages/${m.messageId}`} aria-current={m.messageId === here ? 'page' : undefined}>
             <span class="name">{m.channel}</span>
           </Link>{' '}
-          {m.state && <State of={m.state} />} <small>{causes[m.cause ?? ''] ?? 'origin'}</small>
+          {m.state && <State of={m.state} cancelled={m.events.some(cancels)} />}{' '}
+          <small>{causes[m.cause ?? ''] ?? 'origin'}</small>
           {m.nextCopies && (
             <>
               {' '}

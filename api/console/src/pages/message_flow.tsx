@@ -137,14 +137,14 @@ function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
     <div class="timeline">
       <ol ref={list} aria-label="Timeline">
         {steps.map((step) => {
-          const { messageId, channel, state, reason, publishedAt } = step.message
+          const { messageId, channel, state, cancelled, reason, publishedAt } = step.message
           return (
             <li key={messageId} class={step.mark}>
               <span>
                 <Link href={`/messages/${messageId}`} class="name" aria-current={messageId === here ? 'page' : undefined}>
                   {channel}
                 </Link>{' '}
-                {state && <State of={state} />} <small>#{messageId}</small>
+                {state && <State of={state} cancelled={cancelled} />} <small>#{messageId}</small>
               </span>
               <span class="track" title={`Message ${messageId}, from ${moment(publishedAt)}`}>
                 <span style={{ width: share(step.begin - first) }} />

@@ -103,5 +103,5 @@ function Details({ of }: { of: Schemas['StoredMessage'] }) {
 /** The current state of a message that is shown as of an earlier time. */
 function Now({ id }: { id: number }) {
   const message = useGet('/v1/messages/{id}', { path: { id } })
-  return message.data ? <State of={message.data.state} /> : null
+  return message.data ? <State of={message.data.state} cancelled={message.data.cancelled} /> : null
 }

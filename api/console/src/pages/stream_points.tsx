@@ -27,7 +27,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
             <Section title="Replication points" actions={<Create stream={channel.name} points={points} />}>
               <Table
                 label={`Replication points of ${channel.name}`}
-                head={['Name', '#Next offset', '#Lag', '#Oldest unread', '#Readers', 'Paused']}
+                head={['Name', '#Next offset', '#Lag', '#Oldest unread', '#Readers', 'State']}
                 empty="A replication point stores the offset of a consumer in this stream. Create one here, or let a consumer subscribe with a point."
               >
                 {points.map((p) => (
@@ -48,7 +48,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
                     </td>
                     <td class="number">{p.lag > 0 && span(p.lagSeconds)}</td>
                     <td class="number">{p.members.length}</td>
-                    <td>{p.paused}</td>
+                    <td>{p.paused && `${haltOf(p)}: ${p.paused}`}</td>
                   </tr>
                 ))}
               </Table>
@@ -60,6 +60,11 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
     </Response>
   )
 }
+
+/** Returns the offset of the message at which the failure policy has stopped a point. */
+const poisonOffset = ({ paused }: Point) => /^offset (\d+) failed/.exec(paused ?? '')?.[1]
+
+const haltOf = (point: Point) => (poisonOffset(point) ? 'stopped' : 'paused')
 
 function Detail({ point }: { point: Point }) {
   const path = { name: point.stream, point: point.point }
@@ -96,7 +101,11 @@ function Detail({ point }: { point: Point }) {
         </>
       }
     >
-      {point.paused && <Note kind="warn">The readers get no messages: {point.paused}</Note>}
+      {point.paused && (
+        <Note kind="warn">
+          The point is {haltOf(point)}, and its readers get no messages: {point.paused}
+        </Note>
+      )}
       {point.match && <p>The readers get only messages {describeMatch(point.match)}.</p>}
       <Table label="Readers" head={['Reader', 'Broker', '#Partitions']} empty="Nobody reads with this point now.">
         {point.members.map((m) => (
@@ -128,7 +137,7 @@ function Detail({ point }: { point: Point }) {
 /** Skips the message at which the failure policy has stopped a point. */
 function Skip({ point }: { point: Point }) {
   const [reason, setReason] = useState('')
-  const stoppedAt = /^offset (\d+) failed/.exec(point.paused ?? '')?.[1]
+  const stoppedAt = poisonOffset(point)
   const offset = Number(stoppedAt)
   return (
     <Command

@@ -95,9 +95,9 @@ const states: Record<string, [string, string]> = {
 }
 
 /** The state of a message or a circuit, in words and in its colour. */
-export function State({ of }: { of: string }) {
+export function State({ of, cancelled }: { of: string; cancelled?: boolean }) {
   const [text, kind] = states[of] ?? [of, 'gone']
-  return <span class={`state ${kind}`}>{text}</span>
+  return <span class={`state ${kind}`}>{cancelled ? 'cancelled' : text}</span>
 }
 
 export const depthOf = ({ ready, delayed, inFlight, dead }: Schemas['Counts']) => ready + delayed + inFlight + dead

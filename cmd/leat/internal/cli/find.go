@@ -93,7 +93,7 @@ func foundText(m api.StoredMessage) string {
 	if m.RoutingKey != "" {
 		text += ", key " + plain(m.RoutingKey)
 	}
-	text += "  " + m.State
+	text += "  " + stateText(m.State, m.Cancelled)
 	switch {
 	case m.LeaseUntil != nil:
 		text += fmt.Sprintf(" with %s until %s", orNone(m.Owner), cellText(m.LeaseUntil))

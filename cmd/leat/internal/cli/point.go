@@ -36,10 +36,10 @@ func pointListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(page, func(t *table) {
-				t.list("points", "POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "PAUSED")
+				t.list("points", "POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "STATE")
 				for i := range page.Points {
 					p := &page.Points[i]
-					t.row(p.Point, p.Next, lagOf(p.Lag, p.Lost), age(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), orNone(p.Paused))
+					t.row(p.Point, p.Next, lagOf(p.Lag, p.Lost), age(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), pointState(p))
 				}
 			})
 		}),
@@ -165,6 +165,21 @@ func lagOf(lag, lost int64) any {
 	return fmt.Sprintf("%d (%d lost)", lag, lost)
 }
 
+// haltOf tells a point that has stopped at a poison message from one that somebody has paused.
+func haltOf(p *api.Point) string {
+	if _, stopped := (eventstore.Point{Paused: p.Paused}).StoppedAt(); stopped {
+		return "stopped"
+	}
+	return "paused"
+}
+
+func pointState(p *api.Point) string {
+	if p.Paused == "" {
+		return none
+	}
+	return haltOf(p) + ": " + plain(p.Paused)
+}
+
 // point shows a point, unless there was an error.
 func (c *call) point(p *api.Point, err error) error {
 	if err != nil {
@@ -185,7 +200,7 @@ func (c *call) point(p *api.Point, err error) error {
 			t.row("match", matchText(*p.Match))
 		}
 		if p.Paused != "" {
-			t.row("paused", plain(p.Paused))
+			t.row(haltOf(p), plain(p.Paused))
 		}
 		if p.ParkIn != "" {
 			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))

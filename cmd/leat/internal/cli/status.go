@@ -73,7 +73,7 @@ func statusTable(t *table, s api.Status) {
 	t.row("database URL", orNone(s.DatabaseURL))
 	t.row("last position", fmt.Sprintf("%d, with partitions up to %d", s.LastPosition, s.PartitionedTo))
 	t.row("settled position", settledText(s))
-	t.row("view snapshot", snapshotText(s))
+	t.row("view checkpoint", viewCheckpointText(s))
 	if s.Restored != nil {
 		t.row("restored", fmt.Sprintf("noticed %s, at position %d: this database is another one than before", cellText(&s.Restored.At), s.Restored.Position))
 	}
@@ -86,7 +86,7 @@ func statusTable(t *table, s api.Status) {
 	for _, b := range s.Backfills {
 		t.row("backfill", fmt.Sprintf("%s: %d %%, %d of %d positions", plain(b.Name), 100*b.Done/max(b.Total, 1), b.Done, b.Total))
 	}
-	t.row("paused", orNone(strings.Join(s.Paused, ", ")))
+	t.row("paused or stopped", orNone(strings.Join(s.Paused, ", ")))
 	t.row("open circuits", countText(s.OpenCircuits, "leat circuit list"))
 	t.row("full queues", countText(s.FullQueues, "leat channel list"))
 	t.row("vacuum horizon", holderText(s.Horizon))
@@ -120,7 +120,7 @@ func settledText(s api.Status) string {
 	return fmt.Sprintf("%d, %s", s.SettledPosition, holderText(s.SettledHolder))
 }
 
-func snapshotText(s api.Status) string {
+func viewCheckpointText(s api.Status) string {
 	if s.CheckpointAt == nil {
 		return none
 	}

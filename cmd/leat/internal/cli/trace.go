@@ -21,7 +21,7 @@ func traceCommand(c *cli) *cobra.Command {
 		Short: "Show the history and lineage of a message",
 		Long: "Show what happened to a message, to its origin and to every copy, with one event in each line. Copies are\n" +
 			"indented, and come after the message that they were made from. A run of lease extensions takes one line;\n" +
-			"-o json has each of them.\n\n" +
+			"-o json has each of them. The replication points that a failure keeps from processing it come last.\n\n" +
 			"With --flow, draw the messages that led to this one and all that followed from them, each below its cause. A limit\n" +
 			"cuts the most distant ones. --scope direct keeps to the message's own ancestors and descendants: use it for a proof,\n" +
 			"which discloses the payload of each message.\n\n" +
@@ -157,6 +157,9 @@ func familyTable(t *table, family api.Lineage) {
 		if m.NextCopies != "" {
 			t.row(fmt.Sprintf("there are more copies: leat trace %d --cursor %s", m.MessageID, m.NextCopies))
 		}
+	}
+	for _, step := range family.PointFailures {
+		t.row(fmt.Sprintf("point %s of %s has not processed message %d: %s", step.Point, step.Channel, step.MessageID, plain(step.Error)))
 	}
 	for _, m := range family.Messages {
 		lastStack(t, m)
@@ -359,6 +362,13 @@ func messageCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
+func stateText(state string, cancelled bool) string {
+	if cancelled {
+		return state + " (cancelled)"
+	}
+	return state
+}
+
 func messageTable(t *table, m api.StoredMessage) {
 	t.row("message", m.MessageID)
 	t.row("origin", m.OriginMessageID)
@@ -368,7 +378,7 @@ func messageTable(t *table, m api.StoredMessage) {
 	t.row("channel", m.Channel)
 	t.row("routing key", plain(m.RoutingKey))
 	t.row("priority", m.Priority)
-	t.row("state", m.State)
+	t.row("state", stateText(m.State, m.Cancelled))
 	t.row("attempts", m.Attempts)
 	t.row("published at", m.PublishedAt)
 	t.row("due at", m.DueAt)

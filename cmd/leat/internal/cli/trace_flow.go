@@ -102,7 +102,7 @@ func between(from, to *time.Time) string {
 }
 
 func flowState(m api.FlowMessage) string {
-	state := cmp.Or(m.State, none)
+	state := stateText(cmp.Or(m.State, none), m.Cancelled)
 	if m.Attempts > 1 {
 		state += fmt.Sprintf(", %d attempts", m.Attempts)
 	}
