@@ -79,6 +79,7 @@ type Hub struct {
 	mu         sync.Mutex
 	rings      map[eventstore.ChannelID]*ring
 	ends       map[eventstore.ChannelID]eventstore.Offset // end offsets of unsubscribed streams, as seen in the WAL
+	deliveries map[eventstore.ChannelID]*atomic.Int64     // delivered, by stream; an entry outlives its ring
 	generation int                                        // incremented when the tail starts or stops, or a poll fails
 	live       bool
 	poked      map[eventstore.ChannelID]bool
@@ -110,15 +111,14 @@ func NewHub(config HubConfig) *Hub {
 		rings:   map[eventstore.ChannelID]*ring{},
 		ends:    map[eventstore.ChannelID]eventstore.Offset{},
 		poked:   map[eventstore.ChannelID]bool{},
+
+		deliveries: map[eventstore.ChannelID]*atomic.Int64{},
 	}
 	if config.Notifier != nil {
 		config.Notifier.Subscribe(h.Poke)
 	}
 	return h
 }
-
-// Delivered returns how many messages subscriptions have returned.
-func (h *Hub) Delivered() int64 { return h.delivered.Load() }
 
 // Run keeps the rings up to date until ctx ends. Then it ends all subscriptions.
 func (h *Hub) Run(ctx context.Context) error {
@@ -317,7 +317,7 @@ func (h *Hub) attach(s streamState) (*ring, error) {
 	if r == nil {
 		r = &ring{
 			channel: channel, name: s.name, epoch: s.epoch, total: &h.ringsBytes, ended: make(chan struct{}), synced: -1,
-			limits: ringLimits{messages: h.config.RingMessages, bytes: h.config.RingBytes},
+			limits: ringLimits{messages: h.config.RingMessages, bytes: h.config.RingBytes}, delivered: h.deliveryCounter(channel),
 		}
 		if end, ok := h.ends[channel]; ok {
 			r.extend(end)

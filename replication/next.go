@@ -32,6 +32,7 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 		batch, w, err := s.step()
 		if err != nil || w.over {
 			s.hub.delivered.Add(int64(len(batch.Messages)))
+			s.ring.delivered.Add(int64(len(batch.Messages)))
 			return batch, err
 		}
 		if w.skipped && !skipped && idle > skippedWithin {

@@ -19,6 +19,8 @@ type ring struct {
 	total   *atomic.Int64 // bytes of all rings of the hub
 	ended   chan struct{} // closed when err is set
 
+	delivered *atomic.Int64 // the stream's entry in Hub.deliveries
+
 	mu       sync.RWMutex
 	slots    []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
 	base     eventstore.Offset

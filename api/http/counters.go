@@ -52,6 +52,18 @@ func tallyOf(c *queries.ChannelStatus, t queries.Totals) tally {
 	return n
 }
 
+// addStreamDeliveries completes the totals with this broker's own counts, because the log does not record deliveries
+// from streams.
+func (s *server) addStreamDeliveries(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) {
+	for i := range channels {
+		if c := &channels[i]; c.Kind == commands.Stream && s.Delivered != nil {
+			t := totals[c.ID]
+			t.Delivered = s.Delivered(c.ID)
+			totals[c.ID] = t
+		}
+	}
+}
+
 // addGrowth adds the difference between two readings, unless a rebuild of the statistics has lowered a value.
 func (n *tally) addGrowth(before, now *tally) {
 	sum := *n
@@ -85,6 +97,7 @@ var (
 		},
 		commands.Stream: {
 			newCounter(commands.Stream, "published", "Messages that were published or routed to the stream.", tallyPublished),
+			newCounter(commands.Stream, "delivered", "Messages of the stream that this broker's subscribers got.", tallyDelivered),
 			newCounter(commands.Stream, "retention_removed", "Messages that retention has removed from the stream.", tallyRemoved),
 		},
 		commands.Exchange: {newCounter(commands.Exchange, "published", "Messages that were published to the exchange.", tallyPublished)},

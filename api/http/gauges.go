@@ -249,6 +249,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	if err == nil {
 		totals, err := s.Queries.Totals(ctx, "")
 		if r.succeeded(err) {
+			s.addStreamDeliveries(channels, totals)
 			r.metrics = append(r.metrics, s.measured.counters.metrics(channels, totals)...)
 		}
 	}

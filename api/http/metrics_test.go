@@ -163,6 +163,24 @@ func TestScrapesShareReadings(t *testing.T) {
 	})
 }
 
+func TestMetricsOfStreamDeliveries(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.declare("unread", `{"kind":"stream"}`)
+	s.publish("s", `{"payload":1},{"payload":2},{"payload":3}`)
+	for range 2 {
+		l := faked{site: s}.open("/v1/streams/s/subscribe?from=earliest", "")
+		for line := ""; !strings.Contains(line, `"payload":3`); {
+			line = l.line()
+		}
+		require.NoError(t, l.response.Body.Close())
+	}
+	require.Subset(t, s.samples(), map[string]float64{
+		`leat_stream_delivered_total{stream="s"}`: 6, `leat_stream_delivered_total{stream="unread"}`: 0, `leat_stream_messages_delivered_total`: 6,
+	})
+}
+
 // The metrics also count messages removed by expiry or retention.
 func TestMetricsOfExpiryAndRetention(t *testing.T) {
 	t.Parallel()

@@ -70,6 +70,9 @@ type Config struct {
 	PublishBody int64                      // maximum size of a publish request; default 24 MiB, enough for 16 MiB in base64
 	Publishing  int64                      // memory for request bodies if Budget is nil; default 96 MiB
 	Budget      *budget.Pool               // memory budget for request bodies, shared with other transports; default: a private pool
+
+	// Delivered returns, for the metrics, how many messages of a stream this broker has delivered. It is optional.
+	Delivered func(stream eventstore.ChannelID) int64
 }
 
 // otherBody is the greatest size of all bodies except those of publishes. It is enough for 10,000

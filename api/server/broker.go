@@ -124,6 +124,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Tail:        func(walEnd uint64) api.Tail { return tailOf(b.tail.State(), walEnd) },
 		Streams:     subscriptions,
 		Closed:      b.hub.Closed,
+		Delivered:   b.hub.DeliveredFrom,
 		RabbitMQ:    b.amqp.Management(),
 		Metrics:     telemetry.metrics,
 		Budget:      input,
