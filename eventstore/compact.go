@@ -27,6 +27,8 @@ type compaction struct {
 	next     droppedData
 	parts    []replacement
 
+	unchecked []string // multiranges of the positions whose archive files must be checked first
+
 	segments []expiredSegment // Merkle segments that change
 	records  []Position       // log.resealed events that will be dropped, although kept events need them
 	carried  []tree.Stored    // contents of the dropped log.resealed events, to be appended again
@@ -48,7 +50,7 @@ func (r *replacement) keeps(from, to Position) bool {
 
 func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
 	c.tx = tx
-	for _, step := range []func(context.Context) error{c.lock, c.plan, c.planTree, c.verify, c.plant, c.stage, c.prune, c.swap} {
+	for _, step := range []func(context.Context) error{c.lock, c.plan, c.needChecks, c.planTree, c.verify, c.plant, c.stage, c.prune, c.swap} {
 		if err := step(ctx); err != nil {
 			return err
 		}

@@ -45,6 +45,7 @@ type logState struct {
 	chained    bool
 	archivedTo *Position // progress of continuous archiving; nil if it is off
 	checkedTo  Position  // the archiver has just found its files intact up to here
+	awaitsKept bool      // the archiver has yet to check the files of events that compaction has kept
 }
 
 const logBeginSQL = `-- eventstore.logBegin
@@ -52,7 +53,8 @@ select coalesce((select b.first_position from leat.log_begin b), 1),
        clock_timestamp(),
        leat_core.settled_position(),
        (select a.archived_to from leat.archiver a),
-       coalesce((select a.checked_to from leat.archiver a where a.checked_at > clock_timestamp() - interval '5 minutes'), 0)`
+       coalesce((select a.checked_to from leat.archiver a where a.checked_at > clock_timestamp() - interval '5 minutes'), 0),
+       exists (select from leat.archiver a where a.wanted_kept <> '{}')`
 
 // logPartitionsSQL lists the log's partitions up to its readable end, $1. To keep a retention step cheap, it looks for
 // archives only after position $2, and for the hash chain digests of only $3 partitions after that.
@@ -118,7 +120,7 @@ type step struct {
 
 func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages bool) (state logState, err error) {
 	err = pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.checkedTo); err != nil {
+		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.checkedTo, &state.awaitsKept); err != nil {
 			return err
 		}
 		rows, err := tx.Query(ctx, logPinsSQL, messages) // find the events still needed; read pinnedAt first, so later copies can be rechecked
@@ -186,7 +188,7 @@ select leat_core.checkpoint(0)`
 // or 0 if it dropped nothing. The statistics of these events go too. Call it every minute.
 func (r *Retention) Drop(ctx context.Context) (dropped Position, err error) {
 	for r.Age > 0 {
-		to, err := r.dropSome(ctx, r.Store.ArchiveChecker != nil)
+		to, err := r.dropChecked(ctx)
 		if err != nil || to == 0 {
 			return dropped, cmp.Or(err, r.Store.pruneHistory(ctx))
 		}
@@ -251,6 +253,9 @@ func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) 
 	}
 	if err != nil || state.archivedTo != nil && *state.archivedTo < state.Begin-1 { // drop nothing while a new archive is still copying old events that retention kept
 		return 0, err
+	}
+	if state.awaitsKept {
+		return 0, errUnchecked
 	}
 	if n := r.droppable(&state, "checkpoint"); n > 0 && pinnedBy(&state.Partitions[n-1], "checkpoint") {
 		if _, err := r.Store.pool.Exec(ctx, renewCheckpointSQL); err != nil {
@@ -386,6 +391,8 @@ func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartitio
 		err = r.Store.inLog(ctx, func(tx pgx.Tx) error { return c.run(ctx, tx) })
 	}
 	switch {
+	case errors.Is(err, errUnchecked):
+		return 0, r.wantChecks(ctx, &c)
 	case errors.Is(err, errNoCompaction):
 		return 0, nil
 	case err != nil:

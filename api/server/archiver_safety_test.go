@@ -221,6 +221,66 @@ func TestDamagedArchive(t *testing.T) {
 	require.Equal(t, before, s.files())
 }
 
+// Compaction keeps the events of waiting messages. Their files are checked again when these events finally leave the log.
+func TestKeptEventsWaitForTheirFiles(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	unrelated := s.add("Ada")
+	for _, queue := range []string{"first", "second", "third"} {
+		s.exec(fmt.Sprintf(`select leat_core.declare_channel('%s', 'queue', 'fifo', '{}', 'test')`, queue))
+		s.exec(fmt.Sprintf(`select leat.publish('%s', '"%[1]s waits"')`, queue))
+	}
+	file := s.add("Bob")
+	expire := func() eventstore.Position {
+		s.endPartition()
+		require.NoError(t, s.archive())
+		return s.drop()
+	}
+	ack := func(queue string) {
+		s.exec(fmt.Sprintf(`select leat.ack('%s', array(select receipt from leat.poll('%[1]s', 1)))`, queue))
+	}
+	kept := func() (n int) {
+		require.NoError(t, s.pool.QueryRow(t.Context(), `select count(*) from leat.events where kind = 'message.published'`).Scan(&n))
+		return n
+	}
+	require.Positive(t, expire())
+	require.Equal(t, 3, kept())
+
+	s.flipBit(unrelated)
+	ack("first")
+	require.Positive(t, expire())
+	require.Equal(t, []int{2, 0}, []int{kept(), s.state().DamagedFiles}, "only the files of those events are read")
+
+	// The check of the last compaction does not count for the next, also on a broker without --archive.
+	putBack := s.save(file)
+	s.flipBit(file)
+	ack("second")
+	require.Zero(t, expire())
+	require.Equal(t, filepath.Base(file), s.state().FirstDamaged)
+	require.Zero(t, s.drop())
+	s.store.ArchiveChecker = nil
+	require.Zero(t, expire())
+	require.Equal(t, 2, kept())
+	putBack()
+	require.NoError(t, s.archive())
+	require.Zero(t, s.drop(), "the damage has also voided the check of the newer files")
+	require.NoError(t, s.archive())
+	require.Positive(t, s.drop())
+	require.Equal(t, 1, kept())
+
+	// If the file is lost for good, a new archive saves the kept events, and releases retention.
+	s.start(s.pool, s.dir)
+	require.NoError(t, os.Remove(file))
+	ack("third")
+	require.Zero(t, expire())
+	_, err := archive.Unfollow(t.Context(), s.pool)
+	require.NoError(t, err)
+	s.start(s.pool, s.dir+"-new")
+	require.Positive(t, expire())
+	require.Zero(t, kept())
+	require.Contains(t, s.archived(), "third waits")
+}
+
 func TestArchiveOwnership(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)

@@ -49,7 +49,7 @@ other as (delete from leat.archiver a where a.location <> $1 and not exists (sel
 enrolled as (
     insert into leat.archiver (location, every)
     select $1, $2 from (select count(*) from other) deleted where not exists (select from stays)
-    on conflict (singleton) do update set every = excluded.every, checked_to = 0
+    on conflict (singleton) do update set every = excluded.every, checked_to = 0, checked_kept = '{}'
 )
 select coalesce((select s.location from stays s), '')`
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
@@ -34,7 +35,8 @@ select a.archived_to,
        case when a.wanted_to <= a.archived_to then a.wanted_to else 0 end,
        a.files > 0 and not a.needs_takeover and a.scrubbed_at + a.every * $2::float8 / greatest(a.files, 1) <= clock_timestamp(),
        a.scrubbed_from,
-       a.damaged
+       a.damaged,
+       a.wanted_kept
 from leat.archiver a
 where a.location = $1`
 
@@ -46,10 +48,18 @@ type checks struct {
 	scrub            bool
 	scrubbedFrom     eventstore.Position
 	damaged          []string
+	wantedKept       ranges // positions of events that compaction has kept, and that retention now waits to drop
+}
+
+type ranges = pgtype.Multirange[pgtype.Range[int64]]
+
+// anyDamaged reports whether the manifest or one of the files is already known to be damaged.
+func (c *checks) anyDamaged(files []File) bool {
+	return slices.ContainsFunc(c.damaged, isPart) || slices.ContainsFunc(files, func(file File) bool { return slices.Contains(c.damaged, file.Name) })
 }
 
 // Check verifies the archive files whose events retention is about to drop from the log, and reports whether retention
-// may now proceed. If retention is not waiting, it occasionally verifies one of the other files. Any damage found is
+// should try again. If retention is not waiting, it occasionally verifies one of the other files. Any damage found is
 // repaired by the next Run. Check may be called during a Run.
 func (f *Follower) Check(ctx context.Context) (released bool, err error) { return f.check(ctx, true) }
 
@@ -59,10 +69,10 @@ func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err er
 	dir := f.dir.With(ctx)
 	var c checks
 	err = f.pool.QueryRow(ctx, checksDueSQL, dir.String(), scrubIntervals).
-		Scan(&c.archivedTo, &c.begin, &c.droppedAt, &c.wantedTo, &c.scrub, &c.scrubbedFrom, &c.damaged)
+		Scan(&c.archivedTo, &c.begin, &c.droppedAt, &c.wantedTo, &c.scrub, &c.scrubbedFrom, &c.damaged, &c.wantedKept)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return false, nil
-	} else if c.scrub = c.scrub && scrub; err != nil || c.wantedTo == 0 && !c.scrub {
+	} else if c.scrub = c.scrub && scrub; err != nil || c.wantedTo == 0 && len(c.wantedKept) == 0 && !c.scrub {
 		return false, eventstore.FromPg(err)
 	}
 	m := &f.checker.manifest
@@ -71,6 +81,9 @@ func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err er
 	}
 	if err == nil && c.wantedTo > 0 {
 		released, err = f.checkExpired(ctx, dir, &c)
+	}
+	if err == nil && len(c.wantedKept) > 0 && !released {
+		released, err = f.checkKept(ctx, dir, &c)
 	}
 	if err == nil && c.scrub && !released {
 		err = f.scrub(ctx, dir, &c)
@@ -93,8 +106,7 @@ func (f *Follower) checkExpired(ctx context.Context, dir storage.Store, c *check
 	files := slices.DeleteFunc(slices.Clone(f.checker.manifest.Files), func(file File) bool {
 		return file.From > c.wantedTo || file.To < c.begin && (!file.kept() || file.Seal != c.droppedAt)
 	})
-	if len(files) == 0 || c.wantedTo < c.begin || slices.ContainsFunc(c.damaged, isPart) ||
-		slices.ContainsFunc(files, func(file File) bool { return slices.Contains(c.damaged, file.Name) }) {
+	if len(files) == 0 || c.wantedTo < c.begin || c.anyDamaged(files) {
 		return false, nil
 	}
 	if intact, err = f.inspect(ctx, dir, files); err != nil || !intact {
@@ -105,6 +117,53 @@ func (f *Follower) checkExpired(ctx context.Context, dir storage.Store, c *check
 	if err == nil && done.RowsAffected() == 0 {
 		return false, fmt.Errorf("the log has no seal for the end of %s: the archive belongs to another log", last.Name)
 	}
+	return err == nil, eventstore.FromPg(err)
+}
+
+// keptCheckBytes limits what one call of checkKept reads, because archiving waits for it.
+const keptCheckBytes = 256 << 20
+
+// checkedKeptSQL records that the wanted positions $2 are checked up to $3, or all of them for null. So are the other
+// positions of their files, which begin at $4 and end at $5.
+const checkedKeptSQL = `-- archive.checkedKept
+update leat.archiver a
+set wanted_kept = a.wanted_kept - c.positions, checked_kept = a.checked_kept + c.positions
+from (
+    select $2::int8multirange * int8multirange(int8range(null, $3, '[]')) + coalesce(range_agg(int8range(f.low, f.high, '[]')), '{}') as positions
+    from unnest($4::bigint[], $5::bigint[]) f (low, high)
+) c
+where a.location = $1 and a.wanted_kept = $2`
+
+// checkKept reads the next files with events that compaction has kept, and that retention now wants to drop.
+func (f *Follower) checkKept(ctx context.Context, dir storage.Store, c *checks) (intact bool, err error) {
+	var (
+		files       []File
+		lows, highs []int64
+		size        int64
+		upTo        *int64
+	)
+	wanted := c.wantedKept
+	for _, file := range f.checker.manifest.Files {
+		low, high := int64(file.From), int64(file.To)
+		for len(wanted) > 0 && wanted[0].Upper <= low {
+			wanted = wanted[1:]
+		}
+		if len(wanted) == 0 || wanted[0].Lower > high {
+			continue
+		}
+		files, lows, highs = append(files, file), append(lows, low), append(highs, high)
+		if size += file.Size; size >= keptCheckBytes {
+			upTo = &high
+			break
+		}
+	}
+	if c.anyDamaged(files) {
+		return false, nil
+	}
+	if intact, err = f.inspect(ctx, dir, files); err != nil || !intact {
+		return false, err
+	}
+	_, err = f.pool.Exec(ctx, checkedKeptSQL, dir.String(), c.wantedKept, upTo, lows, highs)
 	return err == nil, eventstore.FromPg(err)
 }
 
@@ -135,7 +194,8 @@ const damagedSQL = `-- archive.damaged
 update leat.archiver
 set damaged = array(select unnest(damaged) except select unnest($2::text[]) union select unnest($3::text[]) order by 1),
     unfinished = unfinished or not damaged @> $3,
-    checked_to = case when damaged @> $3 then checked_to else 0 end
+    checked_to = case when damaged @> $3 then checked_to else 0 end,
+    checked_kept = case when damaged @> $3 then checked_kept else '{}' end
 where location = $1`
 
 // noteDamage records which of some files are damaged.
