@@ -863,6 +863,8 @@ class FlowFrame(TypedDict):
 class FlowMessage(TypedDict):
     attempts: int
     """deliveries that count as attempts"""
+    cancelled: NotRequired[bool]
+    """purged: true if the message was cancelled, by id or by routing key"""
     causedBy: NotRequired[list[int]]
     """causes of a published message; a copy has its parent instead. They may be in no page"""
     channel: str
@@ -1074,6 +1076,8 @@ class Lineage(TypedDict):
     messages: list[LineageMessage]
     """the origin and its copies as a tree, depth first; copies of one message are in the order of their ids"""
     originMessageId: int
+    pointFailures: NotRequired[list[FlowStep]]
+    """only from GET /v1/messages/{id}/lineage: up to 100 replication points that are retrying one of the messages, have parked it, or have stopped at or before it"""
     truncated: bool
     """parts were left out; the messages that they belong to have nextCopies or nextEvents"""
 
@@ -2427,9 +2431,9 @@ class Status(TypedDict):
     brokers: list[Broker]
     """all brokers of the database that are alive, this one included"""
     checkpoint: int
-    """position from which a rebuild would start; 0 if there is no view snapshot"""
+    """position from which a rebuild would start; 0 if the queue views have no checkpoint"""
     checkpointAt: NotRequired[str]
-    """when the view snapshot was written"""
+    """when that checkpoint was written"""
     configuration: NotRequired[Applied]
     """configuration that was applied last; absent if there was none"""
     database: Database
@@ -2479,6 +2483,8 @@ class Status(TypedDict):
 class StoredMessage(TypedDict):
     attempts: int
     """deliveries that count as attempts"""
+    cancelled: NotRequired[bool]
+    """purged: true if the message was cancelled, by id or by routing key"""
     causedBy: NotRequired[list[int]]
     """messages that caused this one, or the origin of this copy"""
     channel: str
