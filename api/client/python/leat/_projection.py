@@ -78,15 +78,17 @@ class Projection(Subscription):
         try:
             await super()._read()
         finally:
+            # Cancelling is not enough: psycopg can swallow a cancellation, or replace it with a database error.
+            self.stop()
             watching.cancel()
             await asyncio.wait({watching})
 
     async def watch(self) -> None:
         """Notices a restore of the read model while no message arrives."""
         with suppress(Exception):  # on an error, align has already stopped the projector
-            while True:
+            while not self.stopped.done():
                 await self.align({})
-                await asyncio.sleep(WATCH_EVERY)
+                await asyncio.wait({self.stopped}, timeout=WATCH_EVERY)
 
     async def persist(self, rows: list[int], work: Callable[[], Awaitable[T]]) -> T:
         """Repeats a transaction that locks these rows until it ends without an outage."""

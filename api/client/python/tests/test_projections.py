@@ -6,8 +6,10 @@ The job "project" inserts the id of each message into the table applied, and the
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -151,3 +153,38 @@ def test_stop_commits_its_batch_and_a_wrong_handler_ends_the_runner(broker: Brok
         assert model.applied() == ids and not model.parked()
 
     Stage("python", broker, name, tmp_path).play(scenario)
+
+
+@pytest.mark.parametrize("replacement", [None, psycopg.errors.AdminShutdown()])
+def test_a_replaced_projector_ends_although_the_driver_loses_a_cancellation(
+    replacement: Exception | None, broker: Broker, name: str, tmp_path: Path
+) -> None:
+    """psycopg loses a cancellation that arrives together with the result of a statement."""
+    checking, commits = asyncio.Event(), 0
+
+    class Connection(psycopg.AsyncConnection[Any]):
+        async def commit(self) -> None:
+            nonlocal commits
+            commits += 1
+            if commits == 2:  # the first creates the table of offsets, and the second ends their periodic check
+                checking.set()
+                with suppress(asyncio.CancelledError):
+                    await asyncio.Future()
+                if replacement:
+                    raise replacement
+            await super().commit()
+
+    async def replace(s: Stage) -> None:
+        model = ReadModel(s, maxAttempts=1)
+        async with asyncio.timeout(70), leat.AsyncClient(broker.url) as client:  # closing waits for the projector
+            projector = asyncio.create_task(
+                client.project(s.channel, "p", lambda *_: None, connect=lambda: Connection.connect(model.url))
+            )
+            await checking.wait()
+            await asyncio.to_thread(eventually, lambda: s.point()["members"])
+            model.run()
+            assert (await asyncio.wait({projector}, timeout=60))[0]
+            with pytest.raises(leat.Error, match="point_taken"):
+                projector.result()
+
+    Stage("python", broker, name, tmp_path).play(lambda s: asyncio.run(replace(s)))
