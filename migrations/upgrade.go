@@ -61,10 +61,12 @@ func (u *upgrade) adviseOnLocks(ctx context.Context, err error) error {
 		"Run \"alter system set max_locks_per_transaction = %d\", restart PostgreSQL, and upgrade again", err, partitions, locks)
 }
 
-// The lock timeout keeps other transactions from queueing behind an upgrade that waits for a
-// table. The connection check releases the locks of an upgrade that was killed in a long statement.
+// shortLockTimeoutSQL keeps other transactions from queueing for long behind an upgrade that waits for a table.
+const shortLockTimeoutSQL = `set local lock_timeout = '1s';`
+
+// The connection check releases the locks of an upgrade that was killed in a long statement.
 const upgradeSettingsSQL = `-- migrations.upgradeSettings
-set local lock_timeout = '1s';
+` + shortLockTimeoutSQL + `
 set local statement_timeout = 0;
 set local search_path = '';
 do $$
@@ -130,14 +132,30 @@ from pg_catalog.pg_class c
 where c.relnamespace = 'leat'::regnamespace and c.relkind in ('r', 'p') and not c.relispartition
   and pg_has_role(c.relowner, 'usage')`
 
+// stopVacuumSQL takes a lock that conflicts with vacuum, but not with reads and writes. PostgreSQL cancels an
+// autovacuum once it has blocked a session for deadlock_timeout, so the lock timeout has to be longer than that.
+const stopVacuumSQL = `-- migrations.stopVacuum
+select set_config('lock_timeout', least(setting::bigint + 5000, 60000)::text, true) from pg_catalog.pg_settings where name = 'deadlock_timeout';
+lock table %s in share update exclusive mode;
+` + shortLockTimeoutSQL
+
+// lockTables begins the pause of the running brokers. It gets vacuum out of the way first, while they still serve.
+func (u *upgrade) lockTables(ctx context.Context) error {
+	var names []string
+	if err := u.tx.QueryRow(ctx, lockedTablesSQL).Scan(&names); err != nil {
+		return fmt.Errorf("list the tables: %w", err)
+	}
+	tables := strings.Join(names, ", ")
+	if err := u.exec(ctx, "wait for vacuum", fmt.Sprintf(stopVacuumSQL, tables)); err != nil {
+		return err
+	}
+	return u.exec(ctx, "lock the tables", "lock table "+tables)
+}
+
 func (u *upgrade) change(ctx context.Context) error {
 	pending := u.want.after(u.have.version)
 	if u.have.locksTables(pending) {
-		var tables []string
-		if err := u.tx.QueryRow(ctx, lockedTablesSQL).Scan(&tables); err != nil {
-			return fmt.Errorf("list the tables: %w", err)
-		}
-		if err := u.exec(ctx, "lock the tables", "lock table "+strings.Join(tables, ", ")); err != nil {
+		if err := u.lockTables(ctx); err != nil {
 			return err
 		}
 	}
