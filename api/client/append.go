@@ -115,6 +115,17 @@ type UpdateConfig struct {
 	DedupID string
 }
 
+// withDedupIDs returns the messages with dedup IDs that derive from that of the update, if it has one.
+func (c UpdateConfig) withDedupIDs(messages []api.Message) []api.Message {
+	if c.DedupID != "" {
+		messages = slices.Clone(messages)
+		for i := range messages {
+			messages[i].DedupID = c.DedupID + "/" + strconv.Itoa(i)
+		}
+	}
+	return messages
+}
+
 // Update loads a routing key's history, passes it to the decide callback, and appends the messages that the callback
 // returns. After a version conflict it starts over, until the context ends, so the callback must have no side effects.
 // If the callback returns no messages, the result is empty.
@@ -129,6 +140,7 @@ func (c *Client) Update(ctx context.Context, stream, key string, decide func(api
 func (c *Client) UpdateWith(ctx context.Context, stream, key string, config UpdateConfig, decide func(KeyHistory) ([]api.Message, error),
 ) (api.PublishResult, error) {
 	retries := supervise.Backoff{Min: 2 * time.Millisecond, Max: 200 * time.Millisecond}
+	var conflict error
 	for pause := time.Duration(0); ; {
 		history, _, err := retryUntilKnown(ctx, func() (KeyHistory, error) { return c.loadAfter(ctx, stream, key, config.Snapshot, config.DedupID) })
 		if err != nil {
@@ -137,6 +149,9 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if n := len(history.Appended); n > 0 {
 			return api.PublishResult{Messages: history.Appended, Position: domain.Position(history.Appended[n-1].MessageID)}, nil
 		}
+		if conflict != nil {
+			return api.PublishResult{}, conflict
+		}
 		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, trimmed) {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
 		}
@@ -144,13 +159,11 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err
 		}
-		if config.DedupID != "" {
-			messages = slices.Clone(messages)
-			for i := range messages {
-				messages[i].DedupID = config.DedupID + "/" + strconv.Itoa(i)
-			}
+		result, err := c.Append(ctx, stream, key, history.Version, config.withDedupIDs(messages)...)
+		if config.DedupID != "" && refusedWith(err, domain.DedupConflict) {
+			conflict = err // a concurrent call may have stored this command, so look it up once more
+			continue
 		}
-		result, err := c.Append(ctx, stream, key, history.Version, messages...)
 		// Retry only if the key's version has changed. Otherwise the conflict means that some, but not all, of the
 		// messages were duplicates, and it would repeat forever.
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Current == nil || p.Current.Version == history.Version {

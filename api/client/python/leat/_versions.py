@@ -161,12 +161,15 @@ class EventStore(Transport):
         :param caused_by: see publish.
         """
         backoff = pauses(0.002, 0.2)
+        conflict: Error | None = None
         while True:
             history, appended = await retry_until_known(
                 lambda: load_after(self, stream, key_of(key), snapshot, dedup_id), []
             )
             if appended:
                 return appended
+            if conflict:
+                raise conflict
             if not allow_trimmed and any(gap["cause"] == "retention" for gap in history.gaps):
                 raise Error("history_trimmed", f"retention has removed a part of the history of {key} in {stream}")
             decided = await asyncio.to_thread(decide, history)
@@ -186,7 +189,9 @@ class EventStore(Transport):
                 # Retry only if the key's version has changed. Otherwise the conflict means that
                 # some, but not all, of the payloads were duplicates, and it would repeat forever.
                 current = error.problem and error.problem.get("current")
-                if not current or current["version"] == history.version:
+                if dedup_id and error.code == "dedup_conflict":
+                    conflict = error  # a concurrent call may have stored this command, so look it up once more
+                elif not current or current["version"] == history.version:
                     raise
             await asyncio.sleep(next(backoff))
 

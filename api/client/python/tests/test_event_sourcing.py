@@ -156,6 +156,24 @@ def a_repeated_update_returns_its_first_result(s: Stage) -> None:
     assert other_key["error"] == "dedup_conflict"
 
 
+def overlapping_updates_get_the_same_result(s: Stage) -> None:
+    def let_the_other_call_win(request: str, forward: Forward) -> tuple[int, Any]:
+        if request.startswith("POST"):
+            key = keys.pop(0)
+            s.api.update(s.channel, key, lambda _: [1, 2], dedup_id=key)
+        return forward()
+
+    s.declare("stream", versioned=True)
+    decisions = {"same": [1, 2], "different": [7]}
+    keys = list(decisions)
+    updates = [
+        {"method": "update", "key": key, "dedupId": key, "events": [{"payload": n} for n in payloads]}
+        for key, payloads in decisions.items()
+    ]
+    with proxy(s.broker, let_the_other_call_win) as url:
+        assert [call.get("stored") for call in calls(s, *updates, url=url)] == [[1, 2]] * 2
+
+
 def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
     def as_an_older_broker(request: str, forward: Forward) -> tuple[int, Any]:
         if "snapshot=" in request:
@@ -202,6 +220,7 @@ SCENARIOS = [
     a_snapshot_saves_loading_until_an_erasure,
     a_basis_tells_old_snapshots_from_new_ones,
     a_repeated_update_returns_its_first_result,
+    overlapping_updates_get_the_same_result,
     a_trimmed_history_is_not_decided_on,
     a_snapshot_may_cover_what_was_trimmed,
 ]

@@ -160,10 +160,13 @@ export class EventStore extends Transport {
     { snapshot, allowTrimmed, dedupId, causedBy }: UpdateOptions<S> = {},
   ): Promise<Published[]> {
     const pause = pauses()
-    for (;;) {
+    for (let conflict: LeatError | undefined; ; ) {
       const history = await retryUntilKnown(() => loadAfter<T, S>(this, stream, key, snapshot, dedupId))
       if (history.appended) {
         return history.appended
+      }
+      if (conflict) {
+        throw conflict
       }
       if (!allowTrimmed && history.gaps?.some(({ cause }) => cause === 'retention')) {
         throw new LeatError('history_trimmed', `Retention has removed a part of the history of ${key} in ${stream}.`)
@@ -175,6 +178,10 @@ export class EventStore extends Transport {
       } catch (error) {
         if (error instanceof LeatError && error.uncertain && !dedupId) {
           throw Object.assign(error, { retryable: false }) // a retry could apply the update twice
+        }
+        if (error instanceof LeatError && error.code === 'dedup_conflict' && dedupId) {
+          conflict = error // a concurrent call may have stored this command, so look it up once more
+          continue
         }
         // Retry only version conflicts, except two kinds that would repeat forever. In one, the version is unchanged,
         // which happens if only some of the payloads were duplicates. In the other, the conflict is on a different
