@@ -27,12 +27,15 @@ type offsets struct {
 	stream, point string
 }
 
-// create creates the offsets table. If it already exists, no CREATE privilege is needed.
+// create creates the offsets table. If it already exists, create only checks the privileges on it.
 func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
 	var missing bool
 	if err := tx.QueryRow(ctx, `-- projection.missing
-		select to_regclass($1) is null`, c.table).Scan(&missing); err != nil || !missing {
+		select to_regclass($1) is null`, c.table).Scan(&missing); err != nil {
 		return err
+	}
+	if !missing {
+		return c.checkPrivileges(ctx, tx)
 	}
 	// Take a lock, because "create table if not exists" can fail when runners run it concurrently.
 	_, err := tx.Exec(ctx, `-- projection.create
@@ -46,6 +49,18 @@ func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
 			primary key (stream, point, partition)
 		)`)
 	return err
+}
+
+// checkPrivileges fails if the role cannot use the offsets table. It runs only at the start. Later a missing privilege
+// counts as an outage, because a restore grants them last.
+func (c offsets) checkPrivileges(ctx context.Context, tx pgx.Tx) error {
+	var denied *string
+	if err := tx.QueryRow(ctx, `-- projection.denied
+		select string_agg(p, ', ') from unnest(array['SELECT', 'INSERT', 'UPDATE']) p
+		where not has_any_column_privilege($1::text, p)`, c.table).Scan(&denied); err != nil || denied == nil {
+		return err
+	}
+	return fmt.Errorf("the database role needs %s on the offsets table", *denied)
 }
 
 // advisoryKey is the advisory lock key of a replication point. The locks are shared and block nobody: they only mark

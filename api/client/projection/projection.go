@@ -56,8 +56,8 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 // lost are redelivered.
 //
 // Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
-// stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and a failure to create the
-// offsets table.
+// stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and a failure to create or
+// access the offsets table.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
@@ -99,7 +99,7 @@ func (r *runner) run(running context.Context, config Config) error {
 	// Reach the database before subscribing, so that a projector that cannot connect does not take the replication
 	// point from a working one.
 	if err := r.persist(running, running, nil, func(tx pgx.Tx) error { return r.offsets.create(running, tx) }); err != nil {
-		return fmt.Errorf("create offsets %s: %w", r.offsets.table, err)
+		return fmt.Errorf("prepare offsets %s: %w", r.offsets.table, err)
 	}
 	var watching sync.WaitGroup
 	watching.Go(func() { r.fail(r.watch(running)) })

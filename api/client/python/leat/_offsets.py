@@ -12,6 +12,7 @@ CREATE = """select pg_advisory_xact_lock(hashtext('leat_offsets')); create table
     stream text not null, point text not null, partition integer not null, stream_offset bigint not null,
     message_id bigint not null, primary key (stream, point, partition))"""
 """runners start together, and "if not exists" alone lets one of them fail"""
+DENIED = "select p from unnest(array['SELECT', 'INSERT', 'UPDATE']) p where not has_any_column_privilege(%(table)s, p)"
 KEY = "hashtext(concat_ws('/', to_regclass(%(table)s)::oid, %(stream)s::text, %(point)s::text))"
 ANNOUNCE = f"""select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
     count(pg_advisory_xact_lock_shared({KEY}, p)) from unnest(%(rows)s::integer[]) p"""
@@ -58,9 +59,14 @@ class Offsets:
         return await self.database.rows(statement.format(self.table.replace("%", "%%")), {**self.names, **values})
 
     async def create(self) -> None:
-        """It needs no right to create tables if the table exists."""
+        """Creates the table if it is missing, and checks the privileges on it.
+
+        Only the start fails for a missing privilege. Later it counts as an outage, because a restore grants them last.
+        """
         if await self.query("select 1 where to_regclass(%(table)s) is null"):
             await self.database.execute(CREATE.format(self.table))
+        if denied := ", ".join(privilege for [privilege] in await self.query(DENIED)):
+            raise PermissionError(f"the database role needs {denied} on the offsets table {self.table}")
 
     async def lock(self, rows: list[int]) -> Held:
         """Keeps other runners from some rows until the transaction ends. No message is to blame if that fails."""

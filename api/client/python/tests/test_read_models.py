@@ -106,6 +106,13 @@ def faults_of_the_database_count_no_attempts(s: Stage) -> None:
     assert model.applied() == ids and not model.parked()
 
 
+def a_missing_privilege_fails_the_start(s: Stage) -> None:
+    model = ReadModel(s, maxAttempts=1)
+    model.sql("create table {0}.leat_offsets (stream text); grant select on {0}.leat_offsets to {0}")
+    runner = model.run()
+    assert runner.process.wait(60) != 0 and "needs INSERT, UPDATE on the offsets table" in runner.err.read_text()
+
+
 def a_group_outlasts_killed_connections(s: Stage) -> None:
     model, ids = ReadModel(s), []
     s.call("PUT", POINT, {"from": "earliest", "partitions": 4})
@@ -153,6 +160,7 @@ def an_inbox_passes_a_republished_message(s: Stage) -> None:
         a_frozen_runner_is_replaced,
         a_rollback_fails_only_its_message,
         faults_of_the_database_count_no_attempts,
+        a_missing_privilege_fails_the_start,
         a_group_outlasts_killed_connections,
         a_reader_that_lost_its_point_cannot_commit,
         an_inbox_passes_a_republished_message,

@@ -32,7 +32,10 @@ export class Offsets {
     this.names = [stream, point]
   }
 
-  /** It needs no right to create tables if the table exists. */
+  /**
+   * Creates the table if it is missing, and checks the privileges on it. Only the start fails for a missing privilege. Later it
+   * counts as an outage, because a restore grants them last.
+   */
   async create(tx: Database): Promise<void> {
     if ((await tx.query('select where to_regclass($1) is null', [this.table])).rowCount) {
       // Take a lock, because "create table if not exists" can fail when several projectors start at once.
@@ -45,6 +48,11 @@ export class Offsets {
           message_id bigint not null,
           primary key (stream, point, partition)
         )`)
+    }
+    const denied = `select p from unnest(array['SELECT', 'INSERT', 'UPDATE']) p where not has_any_column_privilege($1::text, p)`
+    const { rows } = await tx.query(denied, [this.table])
+    if (rows.length > 0) {
+      throw new Error(`The database role needs ${rows.map(({ p }) => p).join(', ')} on the offsets table ${this.table}.`)
     }
   }
 
