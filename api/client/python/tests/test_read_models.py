@@ -106,6 +106,19 @@ def faults_of_the_database_count_no_attempts(s: Stage) -> None:
     assert model.applied() == ids and not model.parked()
 
 
+def a_replaced_projector_ends_during_an_outage(s: Stage) -> None:
+    model = ReadModel(s, maxAttempts=1)
+    s.publish("", until=str(s.gate))
+    runner = model.run()
+    runner.says(1, "begin", "id")
+    model.sql("alter role {0} nologin")
+    model.sql(KILL)
+    s.gate.touch()
+    eventually(lambda: "waiting for the database" in runner.err.read_text())
+    s.start("subscribe", url=s.broker.url)
+    assert runner.process.wait(60) != 0 and "point_taken" in runner.err.read_text()
+
+
 def a_missing_privilege_fails_the_start(s: Stage) -> None:
     model = ReadModel(s, maxAttempts=1)
     model.sql("create table {0}.leat_offsets (stream text); grant select on {0}.leat_offsets to {0}")
@@ -160,6 +173,7 @@ def an_inbox_passes_a_republished_message(s: Stage) -> None:
         a_frozen_runner_is_replaced,
         a_rollback_fails_only_its_message,
         faults_of_the_database_count_no_attempts,
+        a_replaced_projector_ends_during_an_outage,
         a_missing_privilege_fails_the_start,
         a_group_outlasts_killed_connections,
         a_reader_that_lost_its_point_cannot_commit,

@@ -7,6 +7,18 @@ export function pauses(): () => number {
   }
 }
 
+/** Settles as the promise does, but rejects with the reason of the signal if that aborts first. */
+export function abortable<T>(promise: Promise<T>, signal?: AbortSignal): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(signal?.reason)
+    signal?.addEventListener('abort', abort)
+    promise.then(resolve, reject).finally(() => signal?.removeEventListener('abort', abort))
+    if (signal?.aborted) {
+      abort()
+    }
+  })
+}
+
 /** Waits for some milliseconds, or until the signal ends the wait. */
 export function sleep(time: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve) => {

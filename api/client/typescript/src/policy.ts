@@ -99,7 +99,7 @@ export class FailurePolicy<T> {
       if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
         return undefined
       }
-      if (error instanceof LeatError && error.retryable) {
+      if (this.signal?.aborted || (error instanceof LeatError && error.retryable)) {
         return { outcome: 'retry' }
       }
       throw error

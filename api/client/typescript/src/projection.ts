@@ -4,7 +4,7 @@ import type { BatchOptions } from './consumer.js'
 import { LeatError } from './error.js'
 import { type Database, type Emitter, guard } from './inbox.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
-import { pauses, sleep } from './pauses.js'
+import { abortable, pauses, sleep } from './pauses.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
 import type { Transport } from './transport.js'
 import type { Schemas } from './types.js'
@@ -43,9 +43,10 @@ const lockNotAvailable = '55P03'
 
 /**
  * The SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure, a lack of resources, a
- * shutdown, a lock timeout, and a primary that has become read-only.
+ * shutdown, a lock timeout, and a primary that has become read-only. 08P01 is not one of them, because node-postgres gets it for
+ * a wrong number of parameters.
  */
-const temporary = /^(08|40|53|57P|55P03|25006)/
+const temporary = /^(08(?!P01)|40|53|57P|55P03|25006)/
 
 /** Applies each batch of a subscription in one transaction, together with its last offset. */
 export class Projection<T> {
@@ -81,7 +82,8 @@ export class Projection<T> {
       // point from a healthy one.
       await this.persist([], (tx) => this.offsets.create(tx))
       watching = this.watch().catch((error) => this.fail(error))
-      const options = { point, from: 'earliest', partitions, maxBatch, signal, reportFailures: true }
+      const onError = (error: unknown) => this.fail(error) // ends a batch that is waiting out an outage
+      const options = { point, from: 'earliest', partitions, maxBatch, signal, reportFailures: true, onError }
       await this.client.subscribeBatches<T>(stream, (batch) => this.handle(batch), options)
     } catch (error) {
       if (error !== interrupted) {
@@ -139,9 +141,20 @@ export class Projection<T> {
     return ended.catch((error) => this.warn('looking for a frozen runner', error))
   }
 
+  /** Takes a connection from the pool. A shutdown does not wait for one, because by default the pool has no timeout. */
+  private async connect(): Promise<Connection> {
+    const connecting = this.options.pool.connect()
+    try {
+      return await abortable(connecting, this.signal)
+    } catch (error) {
+      connecting.then((late) => late.release()).catch(() => {})
+      throw this.signal.aborted ? interrupted : new Outage(error)
+    }
+  }
+
   /** Runs a transaction, and tells an Outage from a failure of the work. */
   private async transact<R>(work: (tx: Connection) => Promise<R>): Promise<R> {
-    const connection = await this.options.pool.connect().catch((error) => Promise.reject(new Outage(error)))
+    const connection = await this.connect()
     let failed = true
     guard(connection)
     try {
@@ -195,14 +208,14 @@ export class Projection<T> {
     const input = { path: { name: this.stream, point: this.point }, body }
     try {
       const signal = AbortSignal.timeout(alignTimeout)
-      return await this.client.call('post', '/v1/streams/{name}/points/{point}/align', input, { signal })
+      return await abortable(this.client.call('post', '/v1/streams/{name}/points/{point}/align', input, { signal }), this.signal)
     } catch (error) {
       if (error instanceof LeatError && error.status === 404) {
         // A 404 is not fatal here: either an older broker lacks this route, or the point or stream is missing, which
         // the subscription handles.
         return { discard: error.code === 'point_not_found' || error.code === 'channel_not_found' }
       }
-      throw new Outage(error, 'the broker to check the stored offsets')
+      throw this.signal.aborted ? interrupted : new Outage(error, 'the broker to check the stored offsets')
     }
   }
 

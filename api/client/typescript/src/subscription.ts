@@ -36,6 +36,8 @@ export interface SubscribeOptions {
    * parks it or stops. Only the latter ends the subscription.
    */
   reportFailures?: boolean
+  /** @internal Gets the error that ends the subscription at once, even while the handler is running. */
+  onError?: (error: unknown) => void
 }
 
 const window = 1000 // maximum of received but unhandled messages
@@ -62,7 +64,7 @@ export async function* subscribe<T>(
 ): AsyncGenerator<StreamMessage<T>[], void, void> {
   const subscription = new Subscription<T>(client, stream, options, withdraw)
   const ended = subscription.run()
-  ended.catch(() => {}) // avoid an unhandled rejection; the error is rethrown when the loop ends
+  ended.catch((error) => options.onError?.(error)) // the error is rethrown when the loop ends
   try {
     for (let batch = await subscription.next(maxBatch); batch.length > 0; batch = await subscription.next(maxBatch)) {
       yield batch.flatMap(({ message }) => message ?? [])

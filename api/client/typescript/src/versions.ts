@@ -240,10 +240,10 @@ export class EventStore extends Transport {
   ): Promise<Schemas['PointOutcome']> {
     const reportId = 1 + Math.floor(Math.random() * 2 ** 31)
     try {
-      return await retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }), [], signal)
+      return await retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }, signal), [], signal)
     } catch (error) {
       if (error instanceof LeatError && error.code === 'unknown_field') {
-        return this.sendFailure(stream, point, message, { reason }) // no retries: an older broker would count each as a failure
+        return this.sendFailure(stream, point, message, { reason }, signal) // no retries: an older broker would count each as a failure
       }
       throw error
     }
@@ -255,14 +255,21 @@ export class EventStore extends Transport {
     point: string,
     message: Parameters<EventStore['reportFailure']>[2],
     report: { reason: string; reportId?: number },
+    signal?: AbortSignal,
   ): Promise<Schemas['PointOutcome']> {
     const { offset, epoch, lease, generation, reader } = message
     if (offset > 0) {
-      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }) // commit earlier messages first: a point accepts a failure only for its next message
+      // Commit earlier messages first: a point accepts a failure only for its next message.
+      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }, signal)
     }
     try {
       const body = { offset, ...report, lease, generation, reader }
-      return await this.call('post', '/v1/streams/{name}/points/{point}/fail', { path: { name: stream, point }, body })
+      return await this.call(
+        'post',
+        '/v1/streams/{name}/points/{point}/fail',
+        { path: { name: stream, point }, body },
+        { signal },
+      )
     } catch (error) {
       if (error instanceof LeatError && error.code === 'point_moved' && (error.problem?.resume?.offset ?? 0) > offset) {
         return { outcome: 'parked' }
@@ -272,9 +279,9 @@ export class EventStore extends Transport {
   }
 
   /** @internal Commits, and resolves to false if the point is further already. */
-  async advance(stream: string, point: string, body: Schemas['PointCommit']): Promise<boolean> {
+  async advance(stream: string, point: string, body: Schemas['PointCommit'], signal?: AbortSignal): Promise<boolean> {
     try {
-      await this.call('post', '/v1/streams/{name}/points/{point}/commit', { path: { name: stream, point }, body })
+      await this.call('post', '/v1/streams/{name}/points/{point}/commit', { path: { name: stream, point }, body }, { signal })
       return true
     } catch (error) {
       if (error instanceof LeatError && error.code === 'commit_behind') {
