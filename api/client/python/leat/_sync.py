@@ -21,6 +21,7 @@ R = TypeVar("R")
 
 CALL = "leat call"
 """the name of a task that a thread is waiting for"""
+BLOCKS_ITSELF = "an async handler would block its own client: make it a plain one, or use AsyncClient"
 
 
 def waiting(
@@ -56,6 +57,7 @@ class Client:
         self._make = functools.partial(AsyncClient, url, token=token, name=name, ssl=ssl, auto_cause=auto_cause)
         self._make()  # raises if the URL is wrong
         self._lock = threading.Lock()
+        self._closing = threading.Lock()
         self._process = 0
         self._end: Callable[[], object] = lambda: None
 
@@ -67,9 +69,10 @@ class Client:
 
     def close(self) -> None:
         """Stops consume and subscribe in other threads, waits for pending publishes, and disconnects."""
-        with self._lock:
-            self._process = 0
-            self._end()
+        with self._closing:
+            with self._lock:
+                self._process, finish = 0, self._end
+            finish()  # outside _lock, because it waits for handlers, which may call this client and so reconnect
 
     def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
         """See AsyncClient.publish_tx."""
@@ -104,10 +107,8 @@ class Client:
     call = waiting(AsyncClient.call)
 
     def _start(self) -> None:
-        """Starts the thread, at the first call and after a fork."""
-        with self._lock:
-            if self._process == os.getpid():
-                return
+        """Starts the thread, at the first call and after a fork. The caller holds _lock."""
+        if self._process != os.getpid():
             self._process = os.getpid()
             self._client = self._make()
             self._loop = asyncio.new_event_loop()
@@ -116,13 +117,9 @@ class Client:
             self._end = weakref.finalize(self, end, self._client, self._loop, thread, self._process)
 
     def _run(self, call: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
-        self._start()
-        client = self._client
-        if threading.current_thread() is self._thread:
-            raise RuntimeError("an async handler would block its own client: make it a plain one, or use AsyncClient")
         result: concurrent.futures.Future[R] = concurrent.futures.Future()
 
-        async def work() -> None:
+        async def work(client: AsyncClient) -> None:
             if task := asyncio.current_task():
                 task.set_name(CALL)
             try:
@@ -130,7 +127,11 @@ class Client:
             except BaseException as error:  # catch SystemExit too, which would stop the event loop
                 result.set_exception(error)
 
-        task = asyncio.run_coroutine_threadsafe(work(), self._loop)
+        with self._lock:  # otherwise close could stop the event loop before it has got this call
+            self._start()
+            if threading.current_thread() is self._thread:
+                raise RuntimeError(BLOCKS_ITSELF)
+            task = asyncio.run_coroutine_threadsafe(work(self._client), self._loop)
         try:
             # Wake up periodically: only the main thread runs signal handlers, and a signal
             # delivered to another thread does not wake it.

@@ -358,3 +358,24 @@ def test_signals_let_a_handler_finish(broker: Broker, name: str, program: str, n
             assert time.monotonic() < deadline, counts
             time.sleep(0.05)
         assert counts["ready"] == 1
+
+
+def test_a_handler_can_publish_while_its_client_closes(broker: Broker, name: str) -> None:
+    client = leat.Client(broker.url)
+    closing = threading.Thread(target=client.close, daemon=True)
+
+    def handle(_: Message) -> None:
+        closing.start()
+        while client._process:  # until the close has begun
+            time.sleep(0.01)
+        client.publish(name, "effect", delay="1h")
+
+    client.declare(name)
+    client.publish(name, "job")
+    consumer = threading.Thread(target=client.consume, args=(name, handle), daemon=True)
+    consumer.start()
+    consumer.join(60)
+    assert not consumer.is_alive()
+    with client:
+        counts = client.call("GET", "/v1/channels/{name}", name=name)["counts"]
+    assert (counts["ready"], counts["inFlight"], counts["delayed"]) == (0, 0, 1)
