@@ -15,9 +15,10 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
 from http.client import HTTPConnection, HTTPResponse
@@ -103,25 +104,30 @@ class Broker:
     async def drain_async(self, queue: str, handle: Handler) -> int:
         """Does the same as drain in the running event loop, which the clients of an async handler belong to."""
         calls = 0
-        failed: list[AssertionError] = []
+        failed: list[BaseException] = []
 
         @contextmanager
         def recording() -> Iterator[None]:
             try:
                 yield
-            except AssertionError as error:
-                failed.append(error)
+            except BaseException as error:
+                if _fails_a_test(error):
+                    failed.append(error)
                 raise
 
         def plain(message: Message) -> Any:
             nonlocal calls
             calls += 1
             with recording():
-                return handle(message)
+                result = handle(message)
+            return finish(result) if inspect.isawaitable(result) else result
+
+        async def finish(result: Awaitable[None]) -> None:
+            with recording():
+                await result
 
         async def awaiting(message: Message) -> None:
-            with recording():
-                await plain(message)
+            await plain(message)
 
         async with AsyncClient(self.url, name="test") as client:
             counted = awaiting if inspect.iscoroutinefunction(handle) else plain
@@ -150,6 +156,8 @@ class Broker:
                 while not task.done() and not self._closing.is_set():
                     await asyncio.wait({task}, timeout=0.02)
                 task.cancel()
+                while not (await asyncio.wait({task}, timeout=1))[0]:
+                    await client.close()  # stops a worker that lost the cancellation, as can happen in psycopg
                 with suppress(asyncio.CancelledError):
                     await task
 
@@ -210,6 +218,11 @@ class Broker:
                 await sandbox.call("POST", f"/{action}", self._command(arguments))
             except Error as error:
                 raise AssertionError(error.detail) from None
+
+
+def _fails_a_test(error: BaseException) -> bool:
+    pytest = sys.modules.get("pytest")  # its fail and raises do not use AssertionError
+    return isinstance(error, AssertionError) or (pytest is not None and isinstance(error, pytest.fail.Exception))
 
 
 _ids = itertools.count(1)  # distinct ids, or an inbox would drop the messages as redeliveries

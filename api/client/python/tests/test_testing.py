@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import Enum
@@ -78,9 +79,10 @@ def test_drain_settles_and_records_causes(kit: Broker) -> None:
     async def check_async(job: leat.Message) -> None:
         check(job)
 
-    for handler in check, check_async:
-        kit.publish("jobs", "other")
-        with pytest.raises(AssertionError, match="wrong payload"):
+    handlers: list[Any] = [check, check_async, lambda job: check_async(job), lambda _: pytest.fail("wrong payload")]
+    for n, handler in enumerate(handlers):
+        kit.publish("jobs", "other", key=str(n))
+        with pytest.raises((AssertionError, pytest.fail.Exception), match="wrong payload"):
             kit.drain("jobs", handler)
 
 
@@ -96,6 +98,12 @@ def test_workers_in_the_background(kit: Broker) -> None:
     async def finish(client: leat.AsyncClient) -> None:
         await client.consume("results", lambda _: None)
 
+    async def lose_the_cancellation(client: leat.AsyncClient) -> None:
+        with suppress(asyncio.CancelledError):
+            await asyncio.Future()
+        await finish(client)
+
+    kit.start(lose_the_cancellation)
     kit.start(forward)
     kit.start(finish)
     kit.wait(kit.publish("jobs", "good"))
