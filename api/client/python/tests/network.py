@@ -34,6 +34,7 @@ class Network:
         self.may_cut: Callable[[bytes], bool] = lambda _: True
         """whether a request or its response may be lost"""
         self.loses_response: Callable[[bytes], bool] = lambda _: False
+        self.rewrite: Callable[[bytes], bytes] = lambda request: request
         self.faults: Counter[str] = Counter()
         self.open = Event()
         """while this is clear, all data waits"""
@@ -103,7 +104,7 @@ class Connection:
             request += stream.read(int(length[1]))
         self.may_cut = self.network.may_cut(request)
         self.loses_response = bool(request) and self.network.loses_response(request)
-        return request
+        return self.network.rewrite(request)
 
     def _pass(self, data: bytes, target: socket.socket, dice: random.Random) -> None:
         network = self.network

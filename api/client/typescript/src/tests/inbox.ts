@@ -1,8 +1,9 @@
 import assert from 'node:assert/strict'
+import { createServer } from 'node:net'
 import { test } from 'node:test'
 import pg from 'pg'
 import { Inbox } from '../index.js'
-import { quiet, until } from './broker.js'
+import { listen, quiet, until } from './broker.js'
 
 test('an inbox outlasts a connection that breaks in an effect or in the pool', async (t) => {
   const { databaseUrl: connectionString } = await quiet().call('get', '/v1/status', {})
@@ -17,4 +18,15 @@ test('an inbox outlasts a connection that breaks in an effect or in the pool', a
   await kill()
   await until(() => pool.totalCount === 0)
   assert.equal(await inbox.once(pool, { messageId: 7, originMessageId: 3 }, () => {}), false, 'recorded by the id of the copy')
+})
+
+test('an inbox outlasts a connection that breaks while the pool hands it out', async (t) => {
+  const frame = (type: string, body: string) => `${type}\0\0\0${String.fromCharCode(body.length + 4)}${body}`
+  // One packet completes the login and ends the session, so the error precedes the resolution of pool.connect.
+  const packet = frame('R', '\0\0\0\0') + frame('Z', 'I') + frame('E', 'SFATAL\0C57P01\0Mterminated\0\0')
+  const server = createServer((socket) => socket.on('error', () => {}).once('data', () => socket.end(packet)))
+  const pool = new pg.Pool({ host: '127.0.0.1', port: await listen(server), user: 'app', ssl: false })
+  t.after(() => Promise.all([pool.end(), server.close()]))
+  const processing = new Inbox('billing').once(pool, '7', () => {})
+  await assert.rejects(processing, /not queryable/)
 })
