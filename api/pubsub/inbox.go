@@ -23,8 +23,8 @@ type InboxConfig struct {
 	// name.
 	Consumer string
 	// ID returns the id by which a message is deduplicated, up to 1,000 bytes. Default: the UUID or, if there is none,
-	// Leat's id of the originally published message. Both survive republishing, so a republished message counts as
-	// already processed.
+	// Leat's id of the originally published message together with the channel. So a message that is republished to the
+	// same channel counts as already processed.
 	ID func(msg *message.Message) (string, error)
 }
 
@@ -56,12 +56,27 @@ func (b *Inbox) idsOf(msg *message.Message) ([]string, error) {
 	}
 	if received, ok := FromContext(msg.Context()); ok && (msg.UUID == "" || msg.UUID == received.MessageID.String()) {
 		// Check the delivered copy's id as well as the original's, because older releases recorded only the former.
-		return slices.Compact([]string{received.OriginMessageID.String(), received.MessageID.String()}), nil
+		return slices.Compact([]string{sharedID(msg.Context(), received), received.MessageID.String()}), nil
 	}
 	if msg.UUID == "" {
 		return nil, errors.New("the message has neither a UUID nor an id of Leat")
 	}
 	return []string{msg.UUID}, nil
+}
+
+// copiedToKey is the context key for the queue of a message that was first published to another channel.
+type copiedToKey struct{}
+
+// sharedID returns the id that a message shares with the copies of its origin in the same channel.
+func sharedID(ctx context.Context, received Received) string {
+	origin := received.OriginMessageID.String()
+	if received.Position != nil {
+		return origin + "@" + received.Topic
+	}
+	if queue, ok := ctx.Value(copiedToKey{}).(string); ok {
+		return origin + "@" + queue
+	}
+	return origin
 }
 
 // Create creates the table if it does not exist.

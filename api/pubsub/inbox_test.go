@@ -123,11 +123,20 @@ func TestInboxPassesRepublishedMessages(t *testing.T) {
 	inbox, err := pubsub.NewInbox(pool, pubsub.InboxConfig{Consumer: "a"})
 	require.NoError(t, err)
 	require.NoError(t, inbox.Create(t.Context()))
-	effects, messages := 0, subscribe(t, leat, "q", pubsub.SubscriberConfig{})
-	for range 6 {
-		msg := next(t, messages)
-		require.NoError(t, inbox.Handler(func(*message.Message, pgx.Tx) error { effects++; return nil })(msg))
-		msg.Ack()
+	process := func(messages <-chan *message.Message) (effects int) {
+		for range 6 {
+			msg := next(t, messages)
+			require.NoError(t, inbox.Handler(func(*message.Message, pgx.Tx) error { effects++; return nil })(msg))
+			msg.Ack()
+		}
+		return effects
 	}
-	require.Equal(t, 3, effects)
+	require.Equal(t, 3, process(subscribe(t, leat, "q", pubsub.SubscriberConfig{})))
+
+	for topic, config := range map[string]pubsub.SubscriberConfig{"queue": {}, "stream": {Topics: pubsub.Topics{Kind: pubsub.Streams}}} {
+		messages := subscribe(t, leat, topic, config)
+		_, err = leat.Republish(t.Context(), api.RepublishRequest{Source: "q", Target: topic}, nil)
+		require.NoError(t, err)
+		require.Equal(t, 2, process(messages), "without a UUID, a message is processed once in each channel")
+	}
 }

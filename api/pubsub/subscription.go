@@ -68,6 +68,9 @@ func (s *subscription) consume(ctx context.Context) error {
 		OnConsuming: func(api.ConsumingFrame) { s.begun() }, OnLost: s.lost,
 		Logger: slog.New(slog.DiscardHandler), // silenced, because Watermill already logs handler failures
 	}, func(ctx context.Context, d api.Delivery) error {
+		if d.PublishedTo != "" {
+			ctx = context.WithValue(ctx, copiedToKey{}, queue)
+		}
 		acked, err := s.offer(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,
 			OriginMessageID: d.OriginMessageID, PublishedAt: d.PublishedAt, Attempt: d.Attempt, Priority: d.Priority,

@@ -59,7 +59,7 @@ func (b *Inbox) Create(ctx context.Context, db DB) error {
 // Once runs the effect callback in a transaction and commits it, unless the id was processed before. It reports whether
 // this call committed the effect. An error rolls the transaction back. The id is a business key or the message's
 // OriginMessageID. With the latter, a republished message counts as already processed, as it does in the inboxes of
-// Leat's other clients.
+// Leat's other clients. Copies in different channels have the same origin, so give each channel its own consumer name.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) (err error) {
 		if first, err = b.Enter(ctx, tx, id); err != nil || !first {

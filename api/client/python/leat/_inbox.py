@@ -42,10 +42,16 @@ class Statements:
         self._prune = f"delete from {table} where consumer = %s and at < clock_timestamp() - make_interval(secs => %s)"
 
     def _ids(self, message: Message | Key) -> list[str]:
+        """Returns the id of a message, and one that it shares with the copies of its origin in the same channel."""
         if isinstance(message, str | UUID):
             return [str(message)]
-        origin = (message.fields or {}).get("originMessageId") or message.id
-        return [str(id) for id in sorted({origin, message.id})]  # older clients stored only message.id, so use both
+        fields = message.fields or {}
+        shared = fields.get("originMessageId") or message.id
+        if message.stream or "publishedTo" in fields:
+            shared = f"{shared}@{message.stream or fields['channel']}"
+        elif "receipt" not in fields:
+            shared = message.id  # not a delivery, so its origin may be in any channel
+        return list(dict.fromkeys([str(shared), str(message.id)]))
 
 
 class Inbox(Statements):
@@ -64,7 +70,7 @@ class Inbox(Statements):
 
         An exception rolls back, so the effect runs again at the next attempt.
 
-        :param message: or a business key. A copy, such as a republished message, counts as its origin.
+        :param message: or a business key. A message that is republished to the same channel counts as processed.
         """
         with transaction(connection) as cursor:
             cursor.execute(self._enter, (self._consumer, ids := self._ids(message)))

@@ -34,6 +34,8 @@ class Message:
     """with a replication point: its generation at the delivery. A commit that names it cannot undo a reset"""
     reader: str = field(default="", compare=False)
     """with a point that is no group: identifies the subscription. A commit that names it fails after a takeover"""
+    stream: str = field(default="", compare=False)
+    """in a subscription: the name of the stream"""
 
     @property
     def version(self) -> int:
@@ -54,7 +56,9 @@ class Message:
         return message
 
 
-def read(fields: Any, epoch: int = 0, generation: int = 0, reader: str = "") -> tuple[Message, PayloadError | None]:
+def read(
+    fields: Any, epoch: int = 0, generation: int = 0, reader: str = "", stream: str = ""
+) -> tuple[Message, PayloadError | None]:
     """Makes a message of fields. If it cannot be decoded, it has the raw payload, and comes with the error."""
     content = fields.get("payload")
     if "payloadBase64" in fields:
@@ -72,7 +76,7 @@ def read(fields: Any, epoch: int = 0, generation: int = 0, reader: str = "") -> 
         headers, payload, error = {}, raw, failure
     key, id = fields["routingKey"], fields["messageId"]
     attempt, offset = fields.get("attempt", 0), fields.get("offset", 0)
-    return Message(payload, key, headers, id, attempt, offset, epoch, fields, raw, generation, reader), error
+    return Message(payload, key, headers, id, attempt, offset, epoch, fields, raw, generation, reader, stream), error
 
 
 Handler = Callable[[Message], Awaitable[None] | None]

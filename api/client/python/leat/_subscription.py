@@ -148,11 +148,12 @@ class Subscription(Reader):
                 self.respond((frame.get("lease", ""), frame["offset"]), frame)
 
     def _accept(self, messages: list[StreamMessage], next: int) -> None:
+        reader, stream = self.parameters["reader"] or "", self.parameters["name"]
         for fields in messages:
             if not self.group and fields["offset"] < self.received:
                 continue  # already buffered or handled
             self.received = max(self.received, fields["offset"] + 1)
-            message, undecodable = read(fields, self.epoch, self.generation, self.parameters["reader"] or "")
+            message, undecodable = read(fields, self.epoch, self.generation, reader, stream)
             item = Item(message, message.key if self.work.concurrency > 1 else None, undecodable)
             self.progress[fields.get("lease", "")].append(item)
             self.push(item)

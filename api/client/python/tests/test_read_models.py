@@ -16,6 +16,8 @@ from conftest import LEAT, Broker
 from test_contract import CLIENTS, Stage, eventually, together
 from test_projections import ReadModel
 
+import leat
+
 POINT = "streams/{name}/points/p"
 BACK_UP = "create table {0}.old_applied as table {0}.applied; create table {0}.old_offsets as table {0}.leat_offsets"
 RESTORE = """truncate {0}.leat_offsets, {0}.applied;
@@ -182,3 +184,29 @@ def an_inbox_passes_a_republished_message(s: Stage) -> None:
 )
 def test_read_model(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:
     together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
+
+
+def test_an_inbox_processes_a_message_once_in_each_channel(broker: Broker, name: str) -> None:
+    inbox = leat.Inbox(name, "public.leat_inbox")
+    processed: list[bool] = []
+
+    def handle(message: leat.Message) -> None:
+        processed.append(inbox.once(database, message, lambda _: None))
+        if len(processed) % 2 == 0:
+            raise leat.Stop
+
+    with leat.Client(broker.url) as api, psycopg.connect(api.call("GET", "/v1/status")["databaseUrl"]) as database:
+        inbox.create(database)
+        queues, streams = [name + ".a", name + ".b"], [name + ".c", name + ".d"]
+        api.declare(name, kind="exchange", type="fanout")
+        for channel in queues + streams:
+            api.declare(channel, kind="queue" if channel in queues else "stream")
+            api.call("PUT", "/v1/links", {"source": name, "target": channel})
+        api.publish(name, 1)
+        for channel in queues + streams:
+            subprocess.run([LEAT, "republish", "start", channel, channel, "--url", broker.url], check=True)
+            if channel in queues:
+                api.consume(channel, handle)
+            else:
+                api.subscribe(channel, handle, start="earliest")
+    assert processed == [True, False] * 4

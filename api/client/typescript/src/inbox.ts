@@ -1,3 +1,5 @@
+import type { Schemas } from './types.js'
+
 /** A Client or a Pool of node-postgres. Nothing else may use a Client during a call of the inbox. */
 export interface Database {
   query(text: string, values?: unknown[]): Promise<{ command: string; rowCount: number | null; rows: Record<string, unknown>[] }>
@@ -37,6 +39,15 @@ export function quoted(table: string): string {
     .join('.')
 }
 
+/** Returns the id that a message shares with the copies of its origin in the same channel. */
+function sharedId(message: Partial<Schemas['Delivery']> & { stream?: string }): string {
+  const { messageId, originMessageId = messageId, stream, channel, publishedTo, receipt } = message
+  if (stream || publishedTo) {
+    return `${originMessageId}@${stream ?? channel}`
+  }
+  return String(receipt ? originMessageId : messageId) // unless it is a delivery, its origin may be in any channel
+}
+
 /**
  * Makes the effects of a message in a PostgreSQL database happen exactly once: it stores the id of the message in the same
  * transaction. The Go and Python clients use the same table.
@@ -74,24 +85,16 @@ export class Inbox {
    * Calls effect in a transaction and commits it, unless the message was processed before. Resolves to whether it did. An
    * exception rolls back, so the effect runs again at the next attempt.
    *
-   * @param message or a business key. A copy, such as a republished message, counts as its origin.
+   * @param message or a business key. A message that is republished to the same channel counts as processed.
    */
-  async once(
-    database: Database,
-    message: { messageId: number; originMessageId?: number } | string,
-    effect: (tx: Database) => unknown,
-  ): Promise<boolean> {
-    // Deduplicate by the original message's id and also by the delivered copy's id, which is all that older clients
-    // recorded.
-    const ids = new Set<string | number>(
-      typeof message === 'string' ? [message] : [message.originMessageId || message.messageId, message.messageId],
-    )
+  async once(database: Database, message: { messageId: number } | string, effect: (tx: Database) => unknown): Promise<boolean> {
+    const ids = new Set(typeof message === 'string' ? [message] : [sharedId(message), String(message.messageId)])
     const borrowed = 'totalCount' in guard(database) ? await (database as Pool).connect() : undefined
     const tx = guard(borrowed ?? database)
     try {
       await tx.query('begin')
       const enter = `insert into ${this.table} (consumer, message) select $1, unnest($2::text[]) on conflict do nothing`
-      const first = (await tx.query(enter, [this.consumer, [...ids].map(String)])).rowCount === ids.size
+      const first = (await tx.query(enter, [this.consumer, [...ids]])).rowCount === ids.size
       if (first) {
         await effect(tx)
       }

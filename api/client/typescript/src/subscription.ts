@@ -12,6 +12,7 @@ export type StreamMessage<T = unknown> = Received<Schemas['StreamMessage'], T> &
   epoch: number
   generation?: number
   reader?: string
+  stream?: string
 }
 
 export interface SubscribeOptions {
@@ -269,8 +270,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   }
 
   private accept(messages: Schemas['StreamMessage'][], next: number): void {
-    const { era, epoch, generation, reader } = this
-    const place = generation ? { epoch, generation, ...(reader && { reader }) } : { epoch }
+    const { era, epoch, generation, reader, name: stream } = this
+    const place = generation ? { stream, epoch, generation, ...(reader && { reader }) } : { stream, epoch }
     for (const wire of messages) {
       const { offset, lease = '' } = wire
       if (!this.leases && offset < this.received) {

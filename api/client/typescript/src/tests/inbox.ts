@@ -3,7 +3,7 @@ import { createServer } from 'node:net'
 import { test } from 'node:test'
 import pg from 'pg'
 import { Inbox } from '../index.js'
-import { listen, quiet, until } from './broker.js'
+import { broker, listen, quiet, until } from './broker.js'
 
 test('an inbox outlasts a connection that breaks in an effect or in the pool', async (t) => {
   const { databaseUrl: connectionString } = await quiet().call('get', '/v1/status', {})
@@ -17,7 +17,8 @@ test('an inbox outlasts a connection that breaks in an effect or in the pool', a
   assert.equal(await inbox.once(pool, '7', () => {}), true)
   await kill()
   await until(() => pool.totalCount === 0)
-  assert.equal(await inbox.once(pool, { messageId: 7, originMessageId: 3 }, () => {}), false, 'recorded by the id of the copy')
+  const copy = { messageId: 7, originMessageId: 3, receipt: '9:7' }
+  assert.equal(await inbox.once(pool, copy, () => {}), false, 'recorded by the id of the copy')
 })
 
 test('an inbox outlasts a connection that breaks while the pool hands it out', async (t) => {
@@ -29,4 +30,30 @@ test('an inbox outlasts a connection that breaks while the pool hands it out', a
   t.after(() => Promise.all([pool.end(), server.close()]))
   const processing = new Inbox('billing').once(pool, '7', () => {})
   await assert.rejects(processing, /not queryable/)
+})
+
+test('an inbox processes a message once in each channel', async (t) => {
+  const client = quiet()
+  const pool = new pg.Pool({ connectionString: (await client.call('get', '/v1/status', {})).databaseUrl })
+  t.after(() => pool.end())
+  const inbox = new Inbox('shop', 'public.shared_inbox')
+  await inbox.create(pool)
+  await client.declare('sold', { kind: 'stream' })
+  await client.publish('sold', 1)
+  for (const [n, kind] of (['queue', 'queue', 'stream', 'stream'] as const).entries()) {
+    const name = `sold-${n}`
+    await client.declare(name, { kind })
+    await broker.leat('republish', 'start', 'sold', name)
+    await broker.leat('republish', 'start', name, name)
+    const stop = new AbortController()
+    const processed: boolean[] = []
+    const handle = async (message: { messageId: number }) => {
+      if (processed.push(await inbox.once(pool, message, () => {})) === 2) {
+        stop.abort()
+      }
+    }
+    const options = { signal: stop.signal, ...(kind === 'stream' && { from: 'earliest' }) }
+    await (kind === 'queue' ? client.consume(name, handle, options) : client.subscribe(name, handle, options))
+    assert.deepEqual(processed, [true, false], name)
+  }
 })
