@@ -82,6 +82,11 @@ class Driver:
     def ended(self) -> bool:
         return self.process.poll() is not None
 
+    def freeze(self) -> None:
+        """Suspends the process, and waits for that: its other threads run on until one has handled the signal."""
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitpid(self.process.pid, os.WUNTRACED)
+
     def stop(self) -> None:
         self.process.terminate()
         assert self.process.wait(60) == 0
@@ -288,9 +293,9 @@ def a_thawed_worker_begins_nothing_that_it_has_lost(s: Stage) -> None:
     _, last = s.publish("", "", until=str(s.gate))
     worker = s.start("consume")
     worker.says(1, "begin", "id")
-    worker.process.send_signal(signal.SIGSTOP)
+    worker.freeze()
     thaw_after_the_leases()  # the message expires in the prefetch buffer
-    worker.process.send_signal(signal.SIGSTOP)
+    worker.freeze()
     [last] = s.publish("")
     thaw_after_the_leases()  # the message expires in the socket buffer
 

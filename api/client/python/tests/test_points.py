@@ -97,7 +97,7 @@ def test_a_disconnected_reader_notices_a_reset(broker: Broker, name: str, tmp_pa
         ids = s.publish("", "")
         reader = s.start("subscribe", manual=True)
         reader.says(2, "end", "id")
-        reader.process.send_signal(signal.SIGSTOP)
+        reader.freeze()
         all_suspended.wait(60)
         s.call("POST", POINT + "/reset", {"from": "earliest"})
         reader.process.send_signal(signal.SIGCONT)

@@ -67,7 +67,7 @@ def a_frozen_runner_is_replaced(s: Stage) -> None:
     ids = s.publish("", until=str(s.gate))
     frozen = model.run()
     frozen.says(1, "begin", "id")
-    frozen.process.send_signal(signal.SIGSTOP)
+    frozen.freeze()
     s.gate.touch()
     successor = model.run()
     assert model.applied() == ids and "frozen runner" in successor.err.read_text()
