@@ -64,8 +64,7 @@ class Projection(Subscription):
 
     async def run(self) -> None:
         try:
-            with suppress(Interrupted):
-                await super().run()
+            await super().run()
         finally:
             await self.database.disconnect()
             self.database.thread.shutdown(wait=False)
@@ -73,15 +72,20 @@ class Projection(Subscription):
     async def _read(self) -> None:
         # Reach the database before subscribing, so that a projector that cannot connect does not
         # take the replication point from a working one.
-        await self.persist([], partial(self.database.run, self.offsets.create))
-        watching = asyncio.create_task(self.watch())
+        task = asyncio.create_task(self.persist([], partial(self.database.run, self.offsets.create)))
         try:
-            await super()._read()
+            await asyncio.wait({task, self.stopped}, return_when=asyncio.FIRST_COMPLETED)
+            if task.done():
+                task.result()
+                task = asyncio.create_task(self.watch())
+                await super()._read()
+        except Interrupted:
+            pass  # it must not reach run, where it would replace the caller's cancellation
         finally:
             # Cancelling is not enough: psycopg can swallow a cancellation, or replace it with a database error.
             self.stop()
-            watching.cancel()
-            await asyncio.wait({watching})
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
 
     async def watch(self) -> None:
         """Notices a restore of the read model while no message arrives."""

@@ -5,6 +5,7 @@ With the order "rollback" or "abort", the handler ends the transaction, by a met
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import subprocess
 from collections.abc import Callable
@@ -210,3 +211,25 @@ def test_an_inbox_processes_a_message_once_in_each_channel(broker: Broker, name:
             else:
                 api.subscribe(channel, handle, start="earliest")
     assert processed == [True, False] * 4
+
+
+@pytest.mark.parametrize("silent", [False, True])
+def test_a_projector_that_waits_for_its_database_can_be_cancelled(silent: bool, broker: Broker, name: str) -> None:
+    connecting = asyncio.Event()
+
+    async def connect() -> None:
+        connecting.set()
+        if silent:
+            await asyncio.Future()
+        raise ConnectionRefusedError
+
+    async def main() -> None:
+        async with leat.AsyncClient(broker.url) as client, asyncio.timeout(30) as limit:
+            projector = asyncio.create_task(client.project(name, "p", print, connect=connect))
+            await connecting.wait()
+            projector.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await projector
+        assert not limit.expired()
+
+    asyncio.run(main())
