@@ -70,7 +70,8 @@ func TestPausedPoint(t *testing.T) {
 		hub, s := pointsHub(t)
 		other := replication.NewPoints(replication.PointsConfig{Pool: s.pool, Logger: quiet})
 		s.append(10)
-		request := eventstore.SubscribeRequest{Point: "p", Partitions: partitions, Start: from(0), Window: 3}
+		// With the same member name, the second subscription takes over all partitions at once, even if they are not released yet.
+		request := eventstore.SubscribeRequest{Point: "p", Member: "m", Partitions: partitions, Start: from(0), Window: 3}
 		sub := s.subscribe(hub, request)
 		read(t, sub).until(3)
 		require.NoError(t, other.Pause(ctx, "ann", "s", "p", "the bank is down"))
