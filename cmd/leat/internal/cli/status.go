@@ -18,7 +18,7 @@ func statusCommand(c *cli) *cobra.Command {
 		Short: "Show the state of the broker and its database",
 		Long: "Show the state of the broker and its database. psql can connect with the database URL. The URL of an\n" +
 			"embedded PostgreSQL names a socket, which needs no password for the user that runs leat serve.\n\n" +
-			"The line 'view snapshot' is about the recent copy of the queues at which a rebuild would start. It does not limit\n" +
+			"The line 'view checkpoint' is about the recent copy of the queues at which a rebuild would start. It does not limit\n" +
 			"how far back --as-of can go.",
 		RunE: c.remote(func(c *call) error {
 			status, err := c.broker.Status(c.ctx())
