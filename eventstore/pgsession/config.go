@@ -19,9 +19,9 @@ import (
 
 // defaultApplication is the application_name of this release's sessions. It differs from earlierApplications, so that
 // leat_core.fence can refuse writes from outdated brokers.
-const defaultApplication = "leat/6"
+const defaultApplication = "leat/7"
 
-var earlierApplications = []string{"leat", "leat/3", "leat/4", "leat/5"}
+var earlierApplications = []string{"leat", "leat/3", "leat/4", "leat/5", "leat/6"}
 
 // Config describes connections to one database. Change it only before the first connection.
 type Config struct {
