@@ -57,6 +57,7 @@ UPDATE ?=
 # a large package that gin would bring. The owner of a clone is often another user, to which
 # git objects: hence no buildvcs.
 export GOFLAGS := $(GOFLAGS) -trimpath -buildvcs=false -tags=nomsgpack
+export CGO_ENABLED ?= 0
 
 # Without root, .ci/postgres unpacks the PostgreSQL server there. .ci/prometheus does the same with Prometheus.
 export PATH := $(CURDIR)/bin/postgresql/bin:$(CURDIR)/bin/prometheus/usr/bin:$(PATH)
