@@ -7,7 +7,10 @@ package console
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"embed"
+	"encoding/hex"
+	"fmt"
 	"io/fs"
 	"net/http"
 	"strings"
@@ -33,27 +36,54 @@ func Wants(r *http.Request) bool {
 
 // Handler serves the console as a single-page application: every page URL gets the same HTML, and routing happens in
 // the browser.
-func Handler() http.Handler {
-	page, err := dist.ReadFile("dist/index.html")
+func Handler() http.Handler { return handler(dist) }
+
+// handler serves the assets under /assets/VERSION/, where the version is a digest of all built files. Assets import each
+// other by relative URLs, which keep that path. So a browser may cache them for good, and a tab that stays open during an
+// upgrade cannot mix the scripts of two versions.
+func handler(built fs.FS) http.Handler {
+	version, err := digest(built)
+	if err != nil {
+		panic(err) // cannot fail: the files are embedded
+	}
+	page, err := fs.ReadFile(built, "dist/index.html")
 	if err != nil {
 		panic(err) // cannot fail: the name is a constant
 	}
+	assets := "/assets/" + version + "/"
+	page = bytes.ReplaceAll(page, []byte(`"./assets/`), []byte(`"`+assets))
 	return gzhttp.GzipHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		header := w.Header()
 		header.Set("Content-Security-Policy", policy)
 		header.Set("Referrer-Policy", "same-origin")
 		header.Set("X-Content-Type-Options", "nosniff")
-		if strings.HasPrefix(r.URL.Path, "/assets/") {
-			name := "dist" + r.URL.Path
-			if _, err := fs.Stat(dist, name); err != nil {
-				http.Error(w, "The console was updated. Reload the page.", http.StatusNotFound)
-				return
-			}
-			header.Set("Cache-Control", "public, max-age=31536000, immutable") // asset names change with their content
-			http.ServeFileFS(w, r, dist, name)
+		header.Set("ETag", `W/"`+version+`"`) // weak, because the response may be compressed
+		if !strings.HasPrefix(r.URL.Path, "/assets/") {
+			header.Set("Cache-Control", "no-cache")
+			http.ServeContent(w, r, "index.html", time.Time{}, bytes.NewReader(page))
 			return
 		}
-		header.Set("Cache-Control", "no-cache")
-		http.ServeContent(w, r, "index.html", time.Time{}, bytes.NewReader(page))
+		name, current := strings.CutPrefix(r.URL.Path, assets)
+		if _, err := fs.Stat(built, "dist/assets/"+name); !current || err != nil {
+			http.Error(w, "The console was updated. Reload the page.", http.StatusNotFound)
+			return
+		}
+		header.Set("Cache-Control", "public, max-age=31536000, immutable")
+		http.ServeFileFS(w, r, built, "dist/assets/"+name)
 	}))
+}
+
+// digest returns a short hash of the names and contents of all files.
+func digest(files fs.FS) (string, error) {
+	hash := sha256.New()
+	err := fs.WalkDir(files, ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		content, err := fs.ReadFile(files, name)
+		hash.Write(fmt.Appendf(nil, "%s %d\n", name, len(content)))
+		hash.Write(content)
+		return err
+	})
+	return hex.EncodeToString(hash.Sum(nil)[:8]), err
 }

@@ -21,6 +21,22 @@ export default defineConfig({
     SETTINGS: JSON.stringify(Object.fromEntries(settings('PolicyPatch'))),
     KINDS: JSON.stringify(kinds.match(/[a-z]+\.[a-z_]+/g)),
   },
-  build: { target: 'es2023', assetsInlineLimit: 0, modulePreload: { polyfill: false }, reportCompressedSize: false },
+  // The built files are committed, so an edit should change few of them: their names have no hash, and they import each
+  // other by relative URLs and full export names. For caching, the broker serves them under a path with their version.
+  base: './',
+  build: {
+    target: 'es2023',
+    assetsInlineLimit: 0,
+    modulePreload: { polyfill: false },
+    reportCompressedSize: false,
+    rolldownOptions: {
+      output: {
+        entryFileNames: 'assets/[name].js',
+        chunkFileNames: 'assets/[name].js',
+        assetFileNames: 'assets/[name][extname]',
+        minifyInternalExports: false,
+      },
+    },
+  },
   server: { proxy: { '/v1': { target: broker, ws: true, changeOrigin: true, rewriteWsOrigin: true }, '/openapi.json': broker } },
 })
