@@ -60,7 +60,7 @@ func costsOfRoutine(t *testing.T, pool *pgxpool.Pool) (costs []dbtest.Cost) {
 	return costs
 }
 
-func TestAgeCostsNothing(t *testing.T) { // not parallel: it counts what the database reads
+func TestAgeCostsNothing_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel(name, 'queue', 'standard', policy::jsonb, 'test')
 		from (values ('new', '{}'), ('bounded', '{"limit_bytes": 1000}'), ('fair', '{"key_concurrency": 1}')) c (name, policy)`)
@@ -129,7 +129,7 @@ func counted(t *testing.T, pool *pgxpool.Pool, sql string) (n int) {
 }
 
 // Dead letters, their failure counters and a backlog do not slow down other work on their queue.
-func TestBacklogCostsNothing(t *testing.T) { // not parallel: it counts what the database reads
+func TestBacklogCostsNothing_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('failing', 'queue', 'fifo', '{"circuit_threshold": 3}', 'test'),
 		leat_core.declare_channel('bounded', 'queue', 'standard', '{"limit_bytes": 1000000}', 'test')`)

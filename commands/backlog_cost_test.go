@@ -48,7 +48,7 @@ func requireFlatAfter(t *testing.T, pool *pgxpool.Pool, n int, grow func(n int),
 	}
 }
 
-func TestDelayedMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
+func TestDelayedMessagesCostNothing_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	declareQueues(t, pool)
 	exec(t, pool, `select leat_core.declare_channel('x', 'exchange', 'fanout', '{}', 'test'), leat.declare_link('x', 'plain');

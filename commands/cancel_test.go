@@ -157,7 +157,7 @@ func (b broker) fill(channel string, from, to int) {
 	b.execute(`do $$ begin while leat_core.index_keys(1) loop end loop; end $$`)
 }
 
-func TestCancelCostsWhatItCancels(t *testing.T) { // not parallel: it counts what the database reads
+func TestCancelCostsWhatItCancels_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.declare("copies", commands.Standard, commands.PolicyPatch{})

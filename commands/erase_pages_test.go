@@ -99,7 +99,7 @@ func TestEraseBesideACorrection(t *testing.T) {
 }
 
 // The number of partitions that an erasure transaction opens does not grow with the log.
-func TestEraseInAnOldLog(t *testing.T) { // not parallel: it counts what the database reads
+func TestEraseInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	const partitions = 36
 	dbtest.Age(t, b.pool, partitions)

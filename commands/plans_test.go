@@ -11,7 +11,7 @@ import (
 
 // The outcome of a receipt is read from the batch events of its queue. The cost must not
 // depend on how much other queues have written since.
-func TestReceiptFateReadsItsQueue(t *testing.T) { // not parallel: it counts what the database reads
+func TestReceiptFateReadsItsQueue_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.declare("quiet", commands.Standard, commands.PolicyPatch{})
 	b.declare("busy", commands.Standard, commands.PolicyPatch{})

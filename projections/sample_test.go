@@ -66,7 +66,7 @@ func TestSample(t *testing.T) {
 }
 
 // Sampling reads no more data when the backlog is ten times as large.
-func TestSampleIsBounded(t *testing.T) {
+func TestSampleIsBounded_Cost(t *testing.T) {
 	pool := dbtest.NewYoung(t)
 	exec(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	measure := func(messages int) dbtest.Cost {

@@ -12,7 +12,7 @@ import (
 
 // Reading a queue's status or a page of its messages does not scan other queues. A page also does not scan the delayed
 // messages that come after it.
-func TestOtherMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
+func TestOtherMessagesCostNothing_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	run := func(sql string, args ...any) {
 		_, err := pool.Exec(t.Context(), fmt.Sprintf(sql, args...))

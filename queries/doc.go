@@ -14,7 +14,7 @@
 //   - Queries as of a moment refuse moments in the future, channels that did not exist (TestAsOfAtTheEdges), and
 //     events that have left the log (TestAsOfWhereTheLogIsGone).
 //   - The history of a finished message reads no events after its end
-//     (TestHistoryStopsAtTheEnd), except where it was published again (TestG6Republished).
+//     (TestHistoryStopsAtTheEnd_Cost), except where it was published again (TestG6Republished).
 //   - Lineage returns the same family for each of its messages (TestG6FamilyFromAnyMember). For
 //     finished messages, its cost does not grow with the log (TestG6CostOfAFamily). The response
 //     is bounded; it marks left-out parts and has cursors to read them (TestG6FamilyInParts).

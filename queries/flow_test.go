@@ -82,7 +82,7 @@ func (f flows) page(id eventstore.MessageID, filter queries.FlowFilter) (ids []e
 }
 
 // A flow opens only the partitions of its messages, and its lookups do not grow with the other flows.
-func TestFlowInAnOldLog(t *testing.T) { // not parallel: it counts what the database reads
+func TestFlowInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	f := newFlows(t)
 	dbtest.Age(t, f.pool, 3)
 	chain := f.chain(0, 4)

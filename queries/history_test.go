@@ -151,7 +151,7 @@ func TestHistoryInPages(t *testing.T) {
 }
 
 // The history of a settled or dead message does not get more expensive when the log grows.
-func TestHistoryStopsAtTheEnd(t *testing.T) { // not parallel: it counts what the database reads
+func TestHistoryStopsAtTheEnd_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
 	acked := b.publish("q", numbered(1)...)[0]

@@ -84,7 +84,7 @@ func TestPlans(t *testing.T) {
 
 // Queries for a quiet channel's batch events (those that list message IDs) must use the index events_batches, however
 // many events other channels have. The primary key would give the same order, but would scan the whole log.
-func TestPlansOfBatches(t *testing.T) {
+func TestPlansOfBatches_Cost(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("quiet", commands.ChannelSpec{})

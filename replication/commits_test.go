@@ -205,7 +205,7 @@ func TestF26NoCommitOfWhatIsNotThere(t *testing.T) {
 
 // Committing an offset must not get more expensive while a long-running transaction prevents PostgreSQL from removing
 // old versions of the cursor's row.
-func TestF40CommitsUnderHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
+func TestF40CommitsUnderHeldHorizon_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	l := newLab(t)
 	l.publish(2000)
 	l.declare("p", earliest)

@@ -57,7 +57,7 @@ func eventually(t *testing.T, pool *pgxpool.Pool, condition string) {
 
 // Neither requests nor background tasks touch old log partitions that they do not need. The test locks one, so any
 // access to it would block.
-func TestBrokerLeavesOldPartitionsAlone(t *testing.T) {
+func TestBrokerLeavesOldPartitionsAlone_Cost(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	dbtest.Age(t, pool, 6)

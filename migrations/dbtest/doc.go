@@ -20,7 +20,8 @@
 // itself, so a test that needs either runs it.
 //
 // A test that counts blocks or rows read, for example with Measure, does not call t.Parallel. An open transaction in any
-// database of the server keeps dead rows visible, and they would be counted too.
+// database of the server keeps dead rows visible, and they would be counted too. Such tests are slow, so their names end in
+// _Cost: make test skips them, and make test-cost runs them. Only those that also check a guarantee or a rule stay in make test.
 //
 // If LEAT_TEST_DATABASE_URL is set, tests use the server with this URL. Its role must be a
 // superuser.
