@@ -16,9 +16,16 @@ ARGS ?=
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 BINDIR := $(DESTDIR)$(patsubst ~/%,$(HOME)/%,$(PREFIX))/bin
 
-# Flags and packages of go test, for example: make test TESTFLAGS=-v PKG=./commands
+# Flags and packages of go test, for example: make test TESTFLAGS=-v PKG=./commands. ONLY names tests of any tier, as in
+# make test PKG=./commands ONLY='TestA|TestB_Cost'.
 TESTFLAGS ?=
 PKG       ?=
+ONLY      ?=
+
+# PREBUILT=1 says that the program has just been built, so that tests need not link their own.
+ifdef PREBUILT
+export LEAT_TEST_PROGRAM := $(abspath $(BINARY))
+endif
 
 # Another major version of PostgreSQL, for example: make test POSTGRES=18
 ifdef POSTGRES
@@ -75,14 +82,20 @@ PACKAGES  = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 GO_TEST   = go test -vet=off -parallel=4
 RACE_TEST = $(if $(RACE),CGO_ENABLED=1) $(GO_TEST) $(RACE)
 
-# Tests come in two tiers. Those that start, kill or upgrade processes are in this package, or have a name that ends in
-# _System. Of the package's tests, only the concurrent ones use RACE.
+# Tests come in three tiers. Those that measure cost have a name that ends in _Cost. Those that start, kill or upgrade
+# processes are in this package, or have a name that ends in _System. Of the package's tests, only the concurrent ones use RACE.
 SYSTEM     := ./cmd/leat/internal/system
 CONCURRENT := ^Test(Torture|VersionsAreLinearizable)$$
 
 # The slowest packages come first, so that none of them is left to run alone at the end.
 IN_PROCESS = ./commands ./projections ./api/http ./replication ./api/amqp ./cmd/leat/internal/cli ./queries ./eventstore \
-	$(filter-out %/internal/system,$(shell go list -find ./...))
+	$(filter-out %/internal/system,$(patsubst $(shell go list -m)/%,./%,$(shell go list -find ./...)))
+
+# These test SQL, file formats and one command after another, so make test leaves out the race detector for them.
+SEQUENTIAL := ./projections ./queries ./migrations ./eventstore/archive% ./cmd/%
+
+# $(call in_process,GO_TEST,PACKAGES) runs the tier of make test.
+in_process = $(if $2,$1 -p=$(PACKAGES) -timeout=20m $(if $(ONLY),-run '^($(ONLY))$$',-skip '_(System|Cost)$$') $(TESTFLAGS) $2,true)
 
 # $(call having,PATTERN) lists the packages with a test of such a name, which spares linking the others.
 having = $(sort $(dir $(shell grep -rlE --include='*_test.go' --exclude-dir=node_modules '^func $1' ./*/)))
@@ -100,7 +113,7 @@ run: postgres build ## start a broker on ./data with an embedded PostgreSQL
 
 .PHONY: build
 build: ## build bin/leat
-	@go build -ldflags '-X main.version=$(VERSION) -X main.commit=$(COMMIT)' -o $(BINARY) ./cmd/leat
+	@go build -ldflags '$(if $(filter-out $(shell cat cmd/leat/VERSION),$(VERSION)),-X main.version=$(VERSION)) -X main.commit=$(COMMIT)' -o $(BINARY) ./cmd/leat
 
 .PHONY: install
 install: build ## install leat into PREFIX/bin: make install PREFIX=~/.local
@@ -119,9 +132,22 @@ wal2json: postgres
 tools: ## install the programs that some tests skip without; with CI=true they fail
 	@.ci/tools
 
+.PHONY: check
+check: wal2json build ## lint and test what has changed since the upstream branch, or since BASE
+	@python3 -B .ci/check.py
+
 .PHONY: test
 test: wal2json ## run the in-process tests against a real PostgreSQL, and one walk with the real binary
-	@$(RACE_TEST) -p=$(PACKAGES) -timeout=20m -skip '_System$$' $(TESTFLAGS) $(or $(PKG),$(IN_PROCESS))
+ifeq ($(if $(PKG),,$(RACE)),)
+	@$(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS)))
+else
+	@status=0; $(call in_process,$(RACE_TEST),$(filter-out $(SEQUENTIAL),$(IN_PROCESS))) || status=$$?; \
+		$(call in_process,$(GO_TEST),$(filter $(SEQUENTIAL),$(IN_PROCESS))) && exit $$status
+endif
+
+.PHONY: test-cost
+test-cost: postgres ## run the tests that count blocks and locks in a grown database
+	@$(GO_TEST) -timeout=20m -run '_Cost$$' $(TESTFLAGS) $(call having,Test\w+_Cost)
 
 .PHONY: test-system test-servers test-program test-concurrent
 test-system: test-servers test-program test-concurrent ## run the tests that start, kill or upgrade processes
@@ -184,7 +210,7 @@ upgrade: postgres ## measure the pause of an upgrade from the last release under
 	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestUpgradePause$$' $(SYSTEM) -upgrade.messages=$(MESSAGES)
 
 .PHONY: test-full
-test-full: wal2json ## run both tiers with long random runs and the race detector, which takes most of an hour
+test-full: wal2json ## run all tiers with long random runs and the race detector, which takes most of an hour
 	$(RACE_TEST) -short=false -count=1 -p=1 -timeout=1h $(TESTFLAGS) $(or $(PKG),./...)
 
 .PHONY: test-hostile
@@ -208,8 +234,8 @@ compare: postgres build ## measure Leat against RabbitMQ, JetStream, Message DB 
 
 .PHONY: lint
 lint: ## check the code and its format without running it
-	$(LINTER) run
-	cd .ci/gates && $(LINTER) run
+	$(LINTER) run $(PKG)
+	$(if $(PKG),,cd .ci/gates && $(LINTER) run)
 
 .PHONY: fmt
 fmt: ## format the code

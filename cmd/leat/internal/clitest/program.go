@@ -19,6 +19,9 @@ import (
 // programDir holds the program, once it is built.
 var programDir string
 
+// builtProgram is a leat that was just built from this checkout. make check and CI name one, so that they link it once.
+var builtProgram = os.Getenv("LEAT_TEST_PROGRAM")
+
 // Program returns the path of leat, built from this checkout once for all tests of the binary. It has the race detector
 // if the tests have it.
 func Program(t testing.TB) string {
@@ -29,11 +32,14 @@ func Program(t testing.TB) string {
 }
 
 var buildProgram = sync.OnceValues(func() (path string, err error) {
+	info, _ := debug.ReadBuildInfo()
+	race := slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
+	if builtProgram != "" && !race {
+		return builtProgram, nil
+	}
 	if programDir, err = os.MkdirTemp("", "leat-program-"); err != nil {
 		return "", err
 	}
-	info, _ := debug.ReadBuildInfo()
-	race := slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 	path = filepath.Join(programDir, "leat")
 	build := exec.CommandContext(context.Background(), "go", "build", "-race="+strconv.FormatBool(race), "-ldflags=-w", "-o", path,
 		info.Main.Path+"/cmd/leat")

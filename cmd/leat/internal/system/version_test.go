@@ -1,6 +1,7 @@
 package system
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -9,13 +10,13 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// A plain go build reports the version in cmd/leat/VERSION.
+// A build reports the version in cmd/leat/VERSION. One by make also has a commit, which .ci/install checks.
 func TestProgramReportsItsVersion(t *testing.T) {
 	t.Parallel()
 	version := strings.TrimSpace(clitest.ReadFile(t, "../../VERSION"))
 	leat := func(args ...string) string { return outputOf(t, clitest.Program(t), args...) }
-	require.Equal(t, "leat version "+version+"\n", leat("version"))
+	require.Regexp(t, `^leat version `+regexp.QuoteMeta(version)+`\n(commit \S+\n)?$`, leat("version"))
 	require.Equal(t, leat("version"), leat("--version"))
-	require.JSONEq(t, `{"version":"`+version+`"}`, leat("version", "-o", "json"))
+	require.Equal(t, version, clitest.Decode[struct{ Version string }](t, []byte(leat("version", "-o", "json"))).Version)
 	require.Equal(t, version, clitest.Decode[struct{ Info struct{ Version string } }](t, []byte(leat("openapi"))).Info.Version)
 }
