@@ -70,6 +70,8 @@ type FlowMessage struct {
 	Type      string `json:"type,omitempty" doc:"its header type, ce-type or amqp-type"`
 	Preview   string `json:"preview,omitempty" doc:"first 120 bytes of its payload, and … if there are more; absent for binary data"`
 	Erased    bool   `json:"erased,omitempty" doc:"true: its content was erased"`
+
+	ForeignCauses *domain.ForeignCauses `json:"foreignCauses,omitempty" doc:"causes of a published message that belong to another log, where the flow began"`
 }
 
 // ObservedFlows lists the pairs of channels that are connected by message causes.

@@ -28,6 +28,8 @@ type Lineage struct {
 	Messages        []LineageMessage `json:"messages" nullable:"false" doc:"the origin and its copies as a tree, depth first; copies of one message are in the order of their ids"`
 	Truncated       bool             `json:"truncated" doc:"parts were left out; the messages that they belong to have nextCopies or nextEvents"`
 	PointFailures   []FlowStep       `json:"pointFailures,omitempty" nullable:"false" doc:"only from GET /v1/messages/{id}/lineage: up to 100 replication points that are retrying one of the messages, have parked it, or have stopped at or before it"`
+
+	ForeignCauses *domain.ForeignCauses `json:"foreignCauses,omitempty" doc:"causes of the origin that belong to another log"`
 }
 
 // LineageMessage is one message in a lineage: the original, a copy or a correction.

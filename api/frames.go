@@ -57,6 +57,7 @@ type SubscribedFrame struct {
 	Paused     string          `json:"paused,omitempty" doc:"why the point delivers no messages now"`
 	Causes     bool            `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
 	AutoCommit bool            `json:"autoCommit,omitzero" doc:"true: on a WebSocket, the broker accepts an AutoCommitFrame"`
+	Log        domain.LogID    `json:"log,omitempty" doc:"ID of the log that the offsets and message IDs belong to"`
 
 	Partitions []int `json:"partitions,omitzero" deprecated:"true" doc:"deprecated: use leases"`
 }
@@ -110,17 +111,18 @@ type AssignedFrame struct {
 
 // ConsumingFrame confirms that a push consumer has started, and reports its settings.
 type ConsumingFrame struct {
-	Type     string   `json:"type" enum:"consuming"`
-	Queue    string   `json:"queue"`
-	Mode     string   `json:"mode" enum:"standard,fifo"`
-	Prefetch int      `json:"prefetch" doc:"how many deliveries may be outstanding"`
-	Lease    Duration `json:"lease"`
-	Consumer string   `json:"consumer"`
-	Working  bool     `json:"working,omitzero" doc:"true: the broker accepts WorkingFrames"`
-	Flow     bool     `json:"flow,omitzero" doc:"true: the broker accepts FlowFrames"`
-	Snooze   bool     `json:"snooze,omitzero" doc:"true: the broker accepts a delay in a release"`
-	Stacks   bool     `json:"stacks,omitzero" doc:"true: the broker accepts a stack in a nack"`
-	Causes   bool     `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
+	Type     string       `json:"type" enum:"consuming"`
+	Queue    string       `json:"queue"`
+	Mode     string       `json:"mode" enum:"standard,fifo"`
+	Prefetch int          `json:"prefetch" doc:"how many deliveries may be outstanding"`
+	Lease    Duration     `json:"lease"`
+	Consumer string       `json:"consumer"`
+	Log      domain.LogID `json:"log,omitempty" doc:"ID of the log that the receipts and message IDs belong to"`
+	Working  bool         `json:"working,omitzero" doc:"true: the broker accepts WorkingFrames"`
+	Flow     bool         `json:"flow,omitzero" doc:"true: the broker accepts FlowFrames"`
+	Snooze   bool         `json:"snooze,omitzero" doc:"true: the broker accepts a delay in a release"`
+	Stacks   bool         `json:"stacks,omitzero" doc:"true: the broker accepts a stack in a nack"`
+	Causes   bool         `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
 }
 
 // DeliveriesFrame carries deliveries of a queue.

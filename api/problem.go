@@ -92,6 +92,7 @@ var statuses = map[domain.Code]CodeStatus{
 	domain.QueueFull:           {http.StatusTooManyRequests, "The queue is full"},
 	domain.RateExceeded:        {http.StatusTooManyRequests, "The publish rate limit is exceeded"},
 	domain.EpochChanged:        {http.StatusConflict, "The stream's epoch has changed"},
+	domain.WrongLog:            {http.StatusConflict, "The request belongs to another log"},
 	domain.OffsetGone:          {http.StatusGone, "The stream no longer keeps the offset"},
 	domain.OffsetAhead:         {http.StatusConflict, "The offset is beyond the end of the stream"},
 	domain.StreamIsClosed:      {http.StatusConflict, "The stream is closed"},

@@ -11,6 +11,7 @@ import (
 type Status struct {
 	Version         string          `json:"version" doc:"version of the broker"`
 	StartedAt       time.Time       `json:"startedAt" doc:"when the broker started"`
+	Identity        LogIdentity     `json:"identity,omitzero" doc:"which log the database holds"`
 	Tail            Tail            `json:"tail" doc:"how this broker learns of new messages in streams"`
 	Brokers         []Broker        `json:"brokers" nullable:"false" doc:"all brokers of the database that are alive, this one included"`
 	Open            bool            `json:"open" doc:"true: there are no users, so every client that reaches the broker may do everything"`

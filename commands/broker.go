@@ -23,6 +23,8 @@ import (
 type Config struct {
 	// Pool reaches a migrated database, directly or through a transaction pooler.
 	Pool *pgxpool.Pool
+	// LogID is the result of leat.log_id(). Default: unknown, so all causes count as local.
+	LogID eventstore.LogID
 	// Logger gets messages about background work. Default: slog.Default().
 	Logger *slog.Logger
 	// PublishWait is how long a publish retries while another transaction has locked its routing key. Default: 30 s.
@@ -78,7 +80,7 @@ func New(cfg Config) *Broker {
 		cfg.Work = context.Background()
 	}
 	env := core.Open(&core.Env{
-		Pool: cfg.Pool, Logger: cfg.Logger, Notifier: cfg.Notifier, Tasks: cfg.Tasks, Work: cfg.Work, Traces: cfg.Traces,
+		Pool: cfg.Pool, LogID: cfg.LogID, Logger: cfg.Logger, Notifier: cfg.Notifier, Tasks: cfg.Tasks, Work: cfg.Work, Traces: cfg.Traces,
 		Metrics: telemetry.NewMetrics(deliver.RetryAction, deliver.DeadLetterAction, deliver.DiscardAction),
 	})
 	b := &Broker{

@@ -52,7 +52,8 @@ begin
     created := true;
     wanted.id := nextval(pg_get_serial_sequence('leat.channels', 'id'));
     perform leat_core.record_catalog('channel.declared', wanted.id, actor,
-        leat_core.channel_data(wanted) || jsonb_build_object('id', wanted.id, 'declared_at', clock_timestamp()));
+        leat_core.channel_data(wanted) || jsonb_build_object('id', wanted.id, 'declared_at', clock_timestamp())
+            || case when (select min(c.id) from leat.channels c) is null then leat_core.log_stamp() else '{}' end);
     if wanted.limit_messages + wanted.limit_bytes > 0 then
         perform leat_core.mend_sizes(wanted.id);
     end if;

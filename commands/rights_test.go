@@ -94,6 +94,7 @@ func TestRights(t *testing.T) {
 		{`select leat.key_offset('s', '', 1)`, []string{publisher, consumer}},
 		{`select leat.key_version('s', '')`, []string{publisher, consumer}},
 		{`select leat.wait_for_point('s', 'p', 0, '0')`, []string{publisher, consumer}},
+		{`select leat.log_id()`, []string{publisher, consumer, operator, auditor}},
 		{`select leat.read_key('s', '')`, []string{consumer}},
 		{`select leat.create_point('s', 'other')`, []string{consumer}},
 		{`select leat.read_point('s', 'p')`, []string{consumer}},

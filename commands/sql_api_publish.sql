@@ -75,6 +75,24 @@ begin
 end
 $$;
 
+-- Returns the headers and the event data of a message with causes. The header leat-log says which log the causes belong
+-- to. Those of another log must never be looked up, so they become a header. publish.placeCauses does the same in Go.
+create function leat_core.place_causes(caused_by bigint[], inout headers jsonb, out data jsonb)
+language plpgsql stable as $$ -- no SET clause: inherits the planner settings and search path of its caller
+declare
+    named text := lower(headers ->> 'leat-log');
+begin
+    data := leat_core.causes_data(caused_by);
+    if data is not null and named ~ '^[0-9a-f]{16}$' and jsonb_typeof(headers -> 'leat-log') = 'string' then
+        headers := headers - 'leat-log';
+        if named is distinct from leat.log_id() then
+            headers := headers || jsonb_build_object('leat-foreign-causes', translate(data ->> 'causedBy', '[] ', '') || '@' || named);
+            data := null;
+        end if;
+    end if;
+end
+$$;
+
 -- Returns the ids of messages that were written, or raises the reason why they were not.
 create function leat_core.confirm(w leat.written, channel text, actor text) returns bigint[]
 language plpgsql as $$ -- no SET clause: inherits the planner settings and search path of its caller
@@ -147,6 +165,7 @@ declare
     type   text := replace(left(pg_typeof(payloads)::text, -2), '"', ''); -- strips the quotes that appear if the caller has set quote_all_identifiers
     bytes  bytea[];
     bad    record;
+    extras jsonb[];
 begin
     if exists (
         select from unnest(array[array_dims(payloads), array_dims(routing_keys), array_dims(headers), array_dims(content_types),
@@ -190,10 +209,17 @@ begin
             using errcode = 'LE003', column = split_part(bad.fault, ' ', 1), constraint = bad.index;
     end if;
 
+    if caused_by is not null and headers is null then
+        extras := array_fill(leat_core.causes_data(caused_by), array[count]);
+    elsif caused_by is not null then
+        select array_agg(c.headers order by u.n), array_agg(c.data order by u.n) into headers, extras
+        from unnest(publish_batch.headers, bytes) with ordinality u (given, payload, n)
+        cross join lateral leat_core.place_causes(caused_by, u.given) c;
+    end if;
     routing_keys := array_replace(routing_keys || array_fill(null::text, array[count - coalesce(cardinality(routing_keys), 0)]), null, '');
     return leat_core.confirm(leat_core.write_messages(entry.id, true, routing_keys, bytes, array_fill(actor, array[count]), headers,
         content_types, priorities, deliver_ats, expires_ats, dedup_ids, expected => expected, unchanged => unchanged,
-        extras => case when caused_by is not null then array_fill(leat_core.causes_data(caused_by), array[count]) end), channel, actor);
+        extras => extras), channel, actor);
 end
 $$;
 
@@ -236,6 +262,7 @@ declare
     actor text := ('sql:' || session_user) collate "default";
     entry record;
     bytes bytea;
+    data  jsonb;
 begin
     -- The type of the payload is checked before the payload is read as text. A cast of the caller's
     -- own type would run with the rights of the owner.
@@ -243,6 +270,9 @@ begin
         bytes := convert_to(payload::text, 'UTF8');
         select c.id, c.mode into entry from leat.channels c where c.name = channel and c.deleted_at is null;
         if found and leat_core.message_fault(entry.mode, bytes, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id) is null then
+            if caused_by is not null then
+                select c.headers, c.data into headers, data from leat_core.place_causes(caused_by, publish.headers) c;
+            end if;
             return (leat_core.confirm(leat_core.write_messages(entry.id, true, array[coalesce(routing_key, '')], array[bytes], array[actor],
                 case when headers <> '{}' then array[headers] end,
                 case when content_type <> 'application/json' then array[content_type] end,
@@ -250,7 +280,7 @@ begin
                 case when deliver_at is not null then array[deliver_at] end,
                 case when expires_at is not null then array[expires_at] end,
                 case when dedup_id is not null then array[dedup_id] end,
-                extras => case when caused_by is not null then array[leat_core.causes_data(caused_by)] end), channel, actor))[1];
+                extras => case when data is not null then array[data] end), channel, actor))[1];
         end if;
     end if;
     return (leat_core.publish_batch(channel, array[payload], array[routing_key], array[headers], array[content_type], array[priority],

@@ -17,6 +17,7 @@ type (
 	ChainFault       = domain.ChainFault
 	ChainPoint       = domain.ChainPoint
 	ChainPage        = domain.ChainPage
+	LogID            = domain.LogID
 	LogPin           = domain.LogPin
 	LogPartition     = domain.LogPartition
 	LogState         = domain.LogState
@@ -66,6 +67,7 @@ const (
 	QueueFull           = domain.QueueFull
 	RateExceeded        = domain.RateExceeded
 	EpochChanged        = domain.EpochChanged
+	WrongLog            = domain.WrongLog
 	OffsetGone          = domain.OffsetGone
 	OffsetAhead         = domain.OffsetAhead
 	StreamIsClosed      = domain.StreamIsClosed

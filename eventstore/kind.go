@@ -48,6 +48,7 @@ const (
 	LogArchived         Kind = "log.archived"          // a range of the log was written to an archive
 	LogDropped          Kind = "log.dropped"           // the retention of the log dropped its beginning
 	LogRestored         Kind = "log.restored"          // the database was restored, copied or set back
+	LogNamed            Kind = "log.named"             // an operator gave the log a name, or removed it
 	RepublishStarted    Kind = "republish.started"     // a range of past messages is being republished
 	RepublishResumed    Kind = "republish.resumed"     // a republish continues after an interruption
 	RepublishAdvanced   Kind = "republish.advanced"    // a republish has published another page

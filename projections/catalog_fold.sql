@@ -156,7 +156,7 @@ begin
         lock table only leat.events in share row exclusive mode;
         upto := null;
     end if;
-    head := jsonb_build_object('version', 1, 'as_of', coalesce(upto, (select s.last_value from leat.position_seq s)),
+    head := leat_core.log_stamp() || jsonb_build_object('version', 1, 'as_of', coalesce(upto, (select s.last_value from leat.position_seq s)),
         'last_channel', pg_sequence_last_value('leat.channels_id_seq'), 'last_link', pg_sequence_last_value('leat.links_id_seq'));
     for page in
         select t.name, coalesce(p.rows, '[]') as rows

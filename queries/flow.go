@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Scopes of a flow. Each includes the message itself.
@@ -57,6 +58,8 @@ type FlowMessage struct {
 	Type      string // its header type, ce-type or amqp-type
 	Preview   string // the start of its payload, if that is text
 	Erased    bool
+
+	ForeignCauses *domain.ForeignCauses // set for a published message, like CausedBy
 }
 
 // Flow returns a page of a message's flow: the graph of messages connected to it by causation or copying. It omits

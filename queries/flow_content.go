@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // previewBytes is the maximum length of a payload preview or message type in a flow.
@@ -88,6 +89,9 @@ func (m *FlowMessage) describe(e excerpt) {
 		m.Type = cmp.Or(m.Type, preview([]byte(text)))
 	}
 	m.Preview = preview(e.Payload)
+	if m.ParentID == 0 && headers[domain.ForeignCausesHeader] != nil {
+		m.ForeignCauses = domain.ForeignCausesIn(e.Headers)
+	}
 }
 
 // preview returns the start of a text, or "" for binary data.

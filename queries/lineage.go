@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Lineage is a family of messages: a published message, its copies and corrections, and theirs.
@@ -17,6 +18,7 @@ type Lineage struct {
 	// PointFailures lists the replication points that are retrying a member, have parked it, or have stopped at or before
 	// it. It is filled only if the filter asks for it.
 	PointFailures []FlowStep
+	ForeignCauses *domain.ForeignCauses // of the origin
 }
 
 // Member is one message in a lineage: the original, a copy or a correction.
@@ -74,6 +76,13 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 			l = Lineage{MessageID: id, OriginID: path[len(path)-1].Origin, Truncated: path[len(path)-1].Parent != 0}
 			slices.Reverse(path)
 			streamed, err = q.family(ctx, &l, path, eventstore.MessageID(after), limit)
+		}
+		if err != nil || after != 0 {
+			return err
+		}
+		origin, err := q.source.excerpts(ctx, path[:1])
+		if len(origin) > 0 {
+			l.ForeignCauses = domain.ForeignCausesIn(origin[0].Headers)
 		}
 		return err
 	})

@@ -34,7 +34,8 @@ type Config struct {
 	Logger   *slog.Logger
 	// Closed says that requests need credentials even if there are no users.
 	Closed bool
-	Issuer Issuer // external OIDC issuer; default: none
+	LogID  eventstore.LogID // part of the name of the session cookie; default: none
+	Issuer Issuer           // external OIDC issuer; default: none
 }
 
 // Guard authenticates and authorizes requests from an in-memory copy of all users and tokens. Create it with New.

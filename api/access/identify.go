@@ -24,8 +24,41 @@ import (
 	"leat/eventstore"
 )
 
-// Cookie is the name of the cookie that carries a session.
+// Cookie begins the name of the cookie that carries a session. Earlier releases used it as the whole name.
 const Cookie = "leat_session"
+
+// CookieName returns the name of the session cookie. Browsers share cookies among all ports of a host, so the name has
+// the ID of the log, and tells a copy of the database from its original.
+func (g *Guard) CookieName(ctx context.Context) (string, error) {
+	log, err := g.config.Queries.LogIdentity(ctx)
+	if log.Copy {
+		return g.cookiePrefix() + "_copy", err
+	}
+	return g.cookiePrefix(), err
+}
+
+func (g *Guard) cookiePrefix() string { return Cookie + "_" + string(g.config.LogID) }
+
+// byCookie finds the session of a request among the cookies of this log. found is false if it has none.
+func (g *Guard) byCookie(r *http.Request) (identity Identity, found bool, err error) {
+	var known, unknown []string // the unknown ones come last, because each costs a refresh
+	for _, cookie := range r.Cookies() {
+		if cookie.Name != Cookie && !strings.HasPrefix(cookie.Name, g.cookiePrefix()) {
+			continue
+		}
+		if id, _, _ := commands.ParseSecret(cookie.Value); g.state.Load().logins[id] != nil {
+			known = append(known, cookie.Value)
+		} else {
+			unknown = append(unknown, cookie.Value)
+		}
+	}
+	for _, secret := range append(known, unknown...) {
+		if identity, err = g.bySecret(r.Context(), secret); err == nil {
+			break
+		}
+	}
+	return identity, len(known)+len(unknown) > 0, err
+}
 
 // Identify authenticates a request. ticket is the single-use credential from the request's query string, or "". If the
 // broker has no users, Identify returns the zero Identity. On an error, the identity is the user whose credentials were
@@ -50,8 +83,8 @@ func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 	if ticket != "" {
 		return g.byTicket(r.Context(), ticket)
 	}
-	if cookie, err := r.Cookie(Cookie); err == nil {
-		return g.bySecret(r.Context(), cookie.Value)
+	if identity, found, err := g.byCookie(r); found {
+		return identity, err
 	}
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 		return g.byCertificate(r.TLS.VerifiedChains[0][0])

@@ -9,6 +9,7 @@ import (
 	"leat/api/amqp/internal/codec"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -19,8 +20,24 @@ const (
 	messageIDHeader = "leat-message-id"
 )
 
-// takeCauses removes the causes header and returns its ids. The header is a string, an integer, or an array of either.
-func takeCauses(p *codec.Properties) ([]eventstore.MessageID, error) {
+// takeCauses removes the headers about causes, and returns the causes that belong to this log. A forwarder copies the
+// headers of a delivery from another log, whose causes then stay in the properties as foreign ones.
+func takeCauses(p *codec.Properties, own eventstore.LogID) ([]eventstore.MessageID, error) {
+	text, _ := p.Headers.Get(api.CauseLogHeader).(string)
+	named, err := domain.ParseLogID(text)
+	if err == nil { // any other value is an ordinary header
+		p.Headers.Delete(api.CauseLogHeader)
+	}
+	ids, err := takeCauseIDs(p)
+	if len(ids) == 0 || !own.Foreign(named) {
+		return ids, err
+	}
+	p.Headers.Set(api.ForeignCausesHeader, domain.ForeignCauses{Log: named, MessageIDs: ids}.String())
+	return nil, nil
+}
+
+// takeCauseIDs removes the causes header and returns its ids. The header is a string, an integer, or an array of either.
+func takeCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
 	value := p.Headers.Get(api.CausedByHeader)
 	if value == nil {
 		return nil, nil
@@ -51,8 +68,11 @@ func takeCauses(p *codec.Properties) ([]eventstore.MessageID, error) {
 }
 
 // addCauses adds headers with the ids of the messages that caused this one and, if the consumer opted in, with its own
-// id.
-func (m *outgoing) addCauses() {
+// id. Another header names their log.
+func (m *outgoing) addCauses(log eventstore.LogID) {
+	if log != "" && (m.causedBy != nil || m.from.causes) {
+		m.more = append(m.more, codec.Field{Name: api.CauseLogHeader, Value: string(log)})
+	}
 	if m.causedBy != nil {
 		m.more = append(m.more, codec.Field{Name: api.CausedByHeader, Value: api.FormatCauses(m.causedBy)})
 	}

@@ -40,7 +40,9 @@ func TestCauses(t *testing.T) {
 	require.NoError(t, err)
 	input := next(t, in)
 	id := input.Headers["leat-message-id"]
-	want := rabbit.Table{"leat-caused-by": fmt.Sprint(id)}
+	log := input.Headers["leat-log"]
+	require.Regexp(t, "^[0-9a-f]{16}$", log)
+	want := rabbit.Table{"leat-caused-by": fmt.Sprint(id), "leat-log": log}
 	require.Equal(t, want, transact(input))
 
 	require.NoError(t, ch.Qos(10, 0, false))
@@ -52,6 +54,14 @@ func TestCauses(t *testing.T) {
 		require.Equal(t, want, next(t, out).Headers)
 		publish(t, ch, "", "s", message)
 		require.Equal(t, want["leat-caused-by"], next(t, stream).Headers["leat-caused-by"])
+	}
+
+	// A forwarder copies the headers of a delivery. Only the causes of this log are looked up.
+	publish(t, ch, "", "out", rabbit.Publishing{Headers: want})
+	require.Equal(t, want, next(t, out).Headers)
+	for _, cause := range []string{fmt.Sprint(id), "1125899906842624"} {
+		publish(t, ch, "", "out", rabbit.Publishing{Headers: rabbit.Table{"leat-caused-by": cause, "leat-log": "0123456789abcdef", "small": int8(1)}})
+		require.Equal(t, rabbit.Table{"leat-foreign-causes": cause + "@0123456789abcdef", "small": int8(1)}, next(t, out).Headers)
 	}
 
 	for _, value := range []any{"order-17", 1.5, int64(1) << 50} {

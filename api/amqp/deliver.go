@@ -175,7 +175,7 @@ func (ch *channel) hand(d delivered, noAck bool) uint64 {
 // propertiesOf returns the properties of a message. It also finds the exchange from which the message came.
 func (c *connection) propertiesOf(m *outgoing) []byte {
 	m.exchange = c.exchangeOf(m.publishedTo, m.from.queue)
-	m.addCauses()
+	m.addCauses(c.server.LogID)
 	list, err := c.encodeProperties(m)
 	if err != nil { // AMQP cannot express the publisher's headers, so deliver without them
 		c.server.Logger.Warn("send a message without its headers, which AMQP cannot express", "message", m.receipt.Message, "error", err)

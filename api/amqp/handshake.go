@@ -12,6 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"leat/api"
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
@@ -34,6 +35,7 @@ func (s *Server) properties() codec.Table {
 		{Name: "product", Value: "RabbitMQ"},
 		{Name: "version", Value: compatible},
 		{Name: "platform", Value: "Leat " + s.Version},
+		{Name: api.CauseLogHeader, Value: string(s.LogID)},
 		{Name: "information", Value: "This is Leat, which speaks the protocol of RabbitMQ."},
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"leat/api"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
+	"leat/eventstore"
 )
 
 // Leat headers that store AMQP properties.
@@ -58,7 +59,7 @@ const mostExpiration = 315_360_000_000
 const noContentType = "application/octet-stream"
 
 // messageOf builds a message from AMQP properties. keys are its CC and BCC routing keys.
-func messageOf(p *codec.Properties, keys []string) (m commands.Message, err error) {
+func messageOf(p *codec.Properties, keys []string, log eventstore.LogID) (m commands.Message, err error) {
 	m.Priority = int(p.Priority)
 	if p.Expiration != "" {
 		ms, err := strconv.ParseInt(p.Expiration, 10, 64)
@@ -68,7 +69,7 @@ func messageOf(p *codec.Properties, keys []string) (m commands.Message, err erro
 		m.TTL = max(time.Duration(ms)*time.Millisecond, time.Millisecond)
 		p.Expiration = strconv.FormatInt(ms, 10) // normalize the number, as RabbitMQ does
 	}
-	if m.CausedBy, err = takeCauses(p); err != nil {
+	if m.CausedBy, err = takeCauses(p, log); err != nil {
 		return m, err
 	}
 	var o object

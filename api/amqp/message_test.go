@@ -32,7 +32,7 @@ func TestPropertiesRoundTrip(t *testing.T) {
 		require.NoError(t, err)
 		p, err = codec.ReadProperties(sent)
 		require.NoError(t, err)
-		m, err := messageOf(&p, nil)
+		m, err := messageOf(&p, nil, "")
 		require.NoError(t, err)
 		require.True(t, m.Headers == nil || jsontext.Value(m.Headers).IsValid(), "%s", m.Headers)
 		got, err := new(connection).encodeProperties(&outgoing{contentType: m.ContentType, headers: m.Headers})
@@ -49,7 +49,7 @@ func BenchmarkProperties(b *testing.B) {
 	var c connection
 	b.ReportAllocs()
 	for b.Loop() {
-		m, err := messageOf(&p, nil)
+		m, err := messageOf(&p, nil, "")
 		if err == nil {
 			_, err = c.encodeProperties(&outgoing{contentType: m.ContentType, headers: m.Headers})
 		}
@@ -71,7 +71,7 @@ func TestChangedHeaders(t *testing.T) {
 	p := codec.Properties{ContentType: "text/plain", CorrelationID: "old", AppID: "shop", Type: "order", Headers: append(codec.Table{
 		{Name: "country", Value: []byte("XX")}, {Name: "secret", Value: nil}, {Name: "serial", Value: int64(1700000000123456789)},
 	}, kept...)}
-	m, err := messageOf(&p, nil)
+	m, err := messageOf(&p, nil, "")
 	require.NoError(t, err)
 	var headers map[string]any // numbers become doubles, as in JavaScript
 	require.NoError(t, json.Unmarshal(m.Headers, &headers))

@@ -135,7 +135,7 @@ func (ch *channel) describe(p *publishing, list []byte) error {
 			properties.ReplyTo = ch.replies
 		}
 		copies := carbonCopies(&properties)
-		message, err := messageOf(&properties, copies)
+		message, err := messageOf(&properties, copies, ch.connection.server.LogID)
 		if err != nil {
 			return err
 		}

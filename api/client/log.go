@@ -14,6 +14,16 @@ func (c *Client) Log(ctx context.Context) (api.Log, error) {
 	return call[api.Log](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log"}})
 }
 
+// LogIdentity returns the ID and the name of the broker's log. A broker before 1.5.0 responds with not_found.
+func (c *Client) LogIdentity(ctx context.Context) (api.LogIdentity, error) {
+	return call[api.LogIdentity](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "identity"}})
+}
+
+// NameLog gives the log a name for people, such as "production". "" removes the name.
+func (c *Client) NameLog(ctx context.Context, name string) (api.LogIdentity, error) {
+	return call[api.LogIdentity](ctx, c, request{method: http.MethodPatch, path: []string{"v1", "log", "identity"}, body: api.LogName{Name: name}})
+}
+
 // SealLog adds the complete part of the log to its tamper-evident hash chain, and returns the last seal (entry of that
 // chain).
 func (c *Client) SealLog(ctx context.Context) (api.SealResult, error) {

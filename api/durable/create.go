@@ -53,14 +53,14 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 	} else {
 		w.Header().Set("Location", addressOf(r))
 	}
-	describe(w.Header(), &state)
+	s.describe(w.Header(), &state)
 	w.WriteHeader(status)
 	return nil
 }
 
 // describe sets the stream metadata headers of a HEAD response.
-func describe(header http.Header, state *queries.DurableStream) {
-	place(header, state, state.End, state.Closed)
+func (s *Server) describe(header http.Header, state *queries.DurableStream) {
+	s.place(header, state, state.End, state.Closed)
 	header.Set("Content-Type", state.ContentType)
 	if state.DeleteAfter > 0 {
 		header.Set(headerTTL, seconds(state.DeleteAfter))
@@ -111,7 +111,7 @@ func (s *Server) specOf(r *Request) (spec specification, err error) {
 		}
 		spec.Stream.ExpiresAt = &at
 	}
-	return spec, spec.readFork(r)
+	return spec, s.readFork(r, &spec)
 }
 
 // maxTTL is the longest time to live of a stream, in seconds: ten years.

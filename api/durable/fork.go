@@ -19,7 +19,7 @@ func seconds(d time.Duration) string {
 }
 
 // readFork reads the headers about a fork.
-func (spec *specification) readFork(r *Request) (err error) {
+func (s *Server) readFork(r *Request, spec *specification) (err error) {
 	source := Source(r.Request)
 	given := r.Header.Get(headerFork)
 	sub := int64(0)
@@ -35,7 +35,7 @@ func (spec *specification) readFork(r *Request) (err error) {
 		return nil
 	}
 	if given != "" {
-		if spec.from, err = startOf(headerFork, given); err != nil {
+		if spec.from, err = s.startOf(headerFork, given); err != nil {
 			return err
 		}
 	}

@@ -49,7 +49,7 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 		closed = fresh.Closed && fresh.End == batch.Next.Offset
 	}
 	header := w.Header()
-	place(header, state, batch.Next.Offset, closed)
+	s.place(header, state, batch.Next.Offset, closed)
 	if whole {
 		header.Set(headerUpToDate, isTrue)
 	}
@@ -99,7 +99,7 @@ func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.Durabl
 			fallthrough
 		case closed, first && batch.Next.Offset >= batch.End:
 			out = appendControl(out, &control{
-				Next: nameOf(state.Place(batch.Next.Offset)), Cursor: cursorAfter(cursor), UpToDate: batch.Next.Offset >= batch.End, Closed: closed,
+				Next: s.nameOf(state.Place(batch.Next.Offset)), Cursor: cursorAfter(cursor), UpToDate: batch.Next.Offset >= batch.End, Closed: closed,
 			})
 		case !first:
 			out = append(out[:0], ": heartbeat\n\n"...)

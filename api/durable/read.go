@@ -15,7 +15,7 @@ func (s *Server) head(w http.ResponseWriter, r *Request) error {
 	if err != nil {
 		return err
 	}
-	describe(w.Header(), &state)
+	s.describe(w.Header(), &state)
 	w.WriteHeader(http.StatusOK)
 	return nil
 }
@@ -32,7 +32,7 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 		}
 		offsets = []string{beginning}
 	}
-	start, err := startOf("offset", offsets[0])
+	start, err := s.startOf("offset", offsets[0])
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 // readPage responds with the available messages, without waiting.
 func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	if start.Kind == eventstore.StartLatest {
-		place(w.Header(), state, state.End, state.Closed)
+		s.place(w.Header(), state, state.End, state.Closed)
 		w.Header().Set(headerUpToDate, isTrue)
 		s.write(w, r, bodyOf(nil, state.ContentType))
 		return nil
@@ -78,7 +78,7 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	whole := page.Next == page.End
 	closed := whole && state.Closed
 	header := w.Header()
-	place(header, state, page.Next, closed)
+	s.place(header, state, page.Next, closed)
 	header.Set("Cache-Control", "private, no-cache") // there may be more at the same offset later
 	if whole {
 		header.Set(headerUpToDate, isTrue)
@@ -86,7 +86,7 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	if !whole || closed {
 		header.Set("Cache-Control", "private, max-age=60, stale-while-revalidate=300")
 	}
-	tag := `"` + nameOf(state.Place(page.Next-eventstore.Offset(len(page.Messages)))) + ":" + nameOf(state.Place(page.Next))
+	tag := `"` + s.nameOf(state.Place(page.Next-eventstore.Offset(len(page.Messages)))) + ":" + s.nameOf(state.Place(page.Next))
 	if closed {
 		tag += ":c"
 	}

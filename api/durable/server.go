@@ -39,7 +39,7 @@ const (
 // exposed lists the response headers that CORS exposes to other origins.
 var exposed = strings.Join([]string{
 	headerNext, headerUpToDate, headerClosed, headerCursor, headerTTL, headerExpiresAt, headerEncoding,
-	headerEpoch, headerNumber, headerExpected, headerReceived, "ETag", "Location", "Retry-After", "X-Request-Id",
+	headerEpoch, headerNumber, headerExpected, headerReceived, "ETag", "Location", "Retry-After", "X-Request-Id", api.LogHeader,
 }, ", ")
 
 const isTrue = "true"
@@ -50,12 +50,13 @@ const Root = "/ds/"
 // maxPayload is the greatest size of a message in bytes.
 const maxPayload = 16<<20 - 64<<10
 
-// Config holds the dependencies of a Server. All fields are required, except Stuck.
+// Config holds the dependencies of a Server. All fields are required, except LogID and Stuck.
 type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
 	Streams  api.Streams
 	Closed   func(eventstore.ChannelID) // tells the subscribers of this broker that a stream was closed
+	LogID    eventstore.LogID           // which the offsets name; default: none
 	Stuck    time.Duration              // write timeout for a client that stops reading; default 60 s
 }
 
@@ -113,8 +114,8 @@ func (s *Server) remove(w http.ResponseWriter, r *Request) error {
 func closes(r *Request) bool { return strings.EqualFold(r.Header.Get(headerClosed), isTrue) }
 
 // place sets the response headers for the next offset and for a closed stream.
-func place(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
-	header.Set(headerNext, nameOf(state.Place(next)))
+func (s *Server) place(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
+	header.Set(headerNext, s.nameOf(state.Place(next)))
 	if closed {
 		header.Set(headerClosed, isTrue)
 	}

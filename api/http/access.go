@@ -25,6 +25,9 @@ func (s *server) admit(c *call, r route) (err error) {
 		}
 		infoOf(c.r).user = c.identity.User
 	}
+	if err := c.checkLog(); err != nil {
+		return err
+	}
 	client, err := clientOf(c.r)
 	if err != nil {
 		return err

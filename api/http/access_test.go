@@ -132,6 +132,8 @@ GET /v1/republishes: operator auditor
 GET /v1/republishes/{id}: operator auditor
 POST /v1/republishes/{id}/resume: operator
 GET /v1/log: operator auditor
+GET /v1/log/identity: operator auditor configure publish consume recover read
+PATCH /v1/log/identity: operator
 POST /v1/log/seal: operator
 GET /v1/log/transactions: operator
 GET /v1/log/segments: operator

@@ -34,6 +34,8 @@ type call struct {
 	actor    string            // user/client, where client is the Leat-Client header or else the remote host
 	stuck    time.Duration     // idle timeout for a client that neither sends nor reads
 	expected time.Time         // when the read deadline was last set
+	log      eventstore.LogID  // the log that the broker serves
+	namedLog eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
 	wrote    bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
 	acked    *api.SettleResult // a poll's committed acks, which an error response reports too
 }

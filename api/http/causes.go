@@ -62,7 +62,7 @@ func (s *server) getFlow(c *call) error {
 	if err != nil {
 		return err
 	}
-	response.NextCursor, response.Truncated = flow.Next, flow.Truncated
+	response.NextCursor, response.Truncated = c.cursor(flow.Next), flow.Truncated
 	var channels []string
 	for _, step := range response.Unfinished {
 		channels = append(channels, step.Channel)
@@ -97,6 +97,7 @@ func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
 		Type:            m.Type,
 		Preview:         m.Preview,
 		Erased:          m.Erased,
+		ForeignCauses:   m.ForeignCauses,
 	}
 }
 

@@ -51,7 +51,7 @@ func (s *server) listChannels(c *call) error {
 	if err != nil {
 		return err
 	}
-	list := api.ChannelList{Channels: make([]api.Channel, 0, len(page.Channels)), NextCursor: page.Next}
+	list := api.ChannelList{Channels: make([]api.Channel, 0, len(page.Channels)), NextCursor: c.cursor(page.Next)}
 	for _, channel := range page.Channels {
 		if s.Access.Check(c.identity, access.OnChannel, channel.Name) == nil {
 			list.Channels = append(list.Channels, channelWithCounts(channel))

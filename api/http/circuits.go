@@ -47,7 +47,7 @@ func (s *server) listCircuits(c *call) error {
 	if err != nil {
 		return err
 	}
-	page := api.CircuitPage{Circuits: make([]api.KeyCircuit, len(circuits)), NextCursor: next}
+	page := api.CircuitPage{Circuits: make([]api.KeyCircuit, len(circuits)), NextCursor: c.cursor(next)}
 	for i, circuit := range circuits {
 		page.Circuits[i] = circuitOf(circuit)
 	}

@@ -189,6 +189,9 @@ func TestContract(t *testing.T) {
 		call(200, "POST", "/v1/projections/statistics/"+verb, "")
 		call(404, "POST", "/v1/projections/nothing/"+verb, "{}")
 	}
+	call(200, "GET", "/v1/log/identity", "")
+	call(200, "PATCH", "/v1/log/identity", `{"name":"production"}`)
+	call(422, "PATCH", "/v1/log/identity", `{"name":"two\nlines"}`)
 	call(200, "POST", "/v1/log/verify", "")
 	sealed := read[api.SealResult](call(200, "POST", "/v1/log/seal", "")).Seal
 	call(200, "POST", "/v1/log/verify?expect="+sealed.Digest, "")

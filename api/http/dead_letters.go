@@ -111,7 +111,7 @@ func (s *server) listDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: next})
+	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursor(next)})
 }
 
 const progressResponse = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."

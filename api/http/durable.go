@@ -35,7 +35,7 @@ func (s *server) durableRoutes() []route {
 func allowHeaders(c *call) error {
 	header := c.w.Header()
 	header.Set("Access-Control-Allow-Methods", "GET, HEAD")
-	header.Set("Access-Control-Allow-Headers", "Authorization, If-None-Match, Leat-Client")
+	header.Set("Access-Control-Allow-Headers", "Authorization, If-None-Match, Leat-Client, Leat-Log")
 	header.Set("Access-Control-Max-Age", "600")
 	c.w.WriteHeader(http.StatusNoContent)
 	return nil

@@ -82,7 +82,7 @@ func (s *server) listEvents(c *call) error {
 			page[i].Payload, page[i].PayloadBase64 = nil, nil
 		}
 	}
-	return c.respond(http.StatusOK, api.EventPage{Events: page, NextCursor: next, SettledPosition: settled})
+	return c.respond(http.StatusOK, api.EventPage{Events: page, NextCursor: c.cursor(next), SettledPosition: settled})
 }
 
 func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFilter, err error) {

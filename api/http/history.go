@@ -32,7 +32,7 @@ func (s *server) getHistory(c *call) error {
 	if visible := s.visibleEvents(c, history.Events); len(visible) > 0 { // if none is visible, keep them all, so that the check below denies access
 		history.Events = visible
 	}
-	response := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: next}
+	response := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: c.cursor(next)}
 	var channels []string
 	for i := range history.Events {
 		channels = append(channels, history.Events[i].Channel) // an event without a channel needs the right on all channels
@@ -104,6 +104,7 @@ func lineageOf(l *queries.Lineage) api.Lineage {
 		OriginMessageID: l.OriginID,
 		Messages:        make([]api.LineageMessage, len(l.Members)),
 		Truncated:       l.Truncated,
+		ForeignCauses:   l.ForeignCauses,
 	}
 	for i := range l.Members {
 		m := &l.Members[i]

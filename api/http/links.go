@@ -67,7 +67,7 @@ func (s *server) listLinks(c *call) error {
 	if err != nil {
 		return err
 	}
-	page := api.LinkPage{Links: make([]api.Link, len(links)), NextCursor: next}
+	page := api.LinkPage{Links: make([]api.Link, len(links)), NextCursor: c.cursor(next)}
 	for i, link := range links {
 		page.Links[i] = storedLink(link)
 	}

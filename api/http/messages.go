@@ -42,7 +42,7 @@ func (s *server) peek(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.MessagePage{Messages: storedMessages(messages, filter.Payload > 0), NextCursor: next})
+	return c.respond(http.StatusOK, api.MessagePage{Messages: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursor(next)})
 }
 
 var alterMessageDoc = operation{

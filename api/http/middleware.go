@@ -47,6 +47,9 @@ func (s *server) middleware(next http.Handler) http.Handler {
 		started := time.Now()
 		info := &requestInfo{id: chooseID(r.Header.Get("X-Request-Id"))}
 		w.Header().Set("X-Request-Id", info.id)
+		if s.LogID != "" {
+			w.Header().Set(api.LogHeader, string(s.LogID))
+		}
 		r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, info))
 		recorder := &recorder{ResponseWriter: w}
 		defer s.finish(recorder, r, started)

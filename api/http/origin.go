@@ -108,5 +108,5 @@ func (s *server) allowOrigin(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Access-Control-Allow-Origin", origin)
-	w.Header().Set("Access-Control-Expose-Headers", headerEpoch+", "+headerNext+", X-Request-Id, Retry-After, "+headerGeneration+", "+headerReader)
+	w.Header().Set("Access-Control-Expose-Headers", headerEpoch+", "+headerNext+", X-Request-Id, Retry-After, "+headerGeneration+", "+headerReader+", "+api.LogHeader)
 }

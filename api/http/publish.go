@@ -26,6 +26,7 @@ var publishDoc = operation{
 	}, rawQuery...),
 	headers: append([]parameter{
 		header[string]("Prefer", "wait=0: do not wait for an open transaction that holds a routing key or the stream; its messages get busy"),
+		header[string](api.LogHeader, "ID of the log that the causes belong to; those of another log are kept in the header leat-foreign-causes"),
 	}, rawHeaders...),
 	bodies: []body{
 		{jsonType, reflect.TypeFor[api.PublishRequest](), false},
@@ -81,7 +82,7 @@ func (s *server) publish(c *call) error {
 	}
 	result, err := s.Messages.Publish(c.ctx(), commands.PublishRequest{
 		Channel: c.name(), Actor: c.actor, Messages: p.messages, Partial: partial, ExpectedVersions: expectedVersions(p.versions).given(),
-		Impatient: c.r.Header.Get("Prefer") == api.PreferNoWait, AllowCause: s.causeGuard(c, p.messages),
+		Impatient: c.r.Header.Get("Prefer") == api.PreferNoWait, AllowCause: s.causeGuard(c, p.messages), CauseLog: c.namedLog,
 	})
 	if err != nil {
 		return p.reindex(err)

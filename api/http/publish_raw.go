@@ -159,7 +159,7 @@ func knownHeader(lower string) bool {
 			return true
 		}
 	}
-	return lower == "leat-client"
+	return lower == "leat-client" || lower == "leat-log"
 }
 
 // unpackLines reads NDJSON, with one message in each line. It skips blank lines.

@@ -24,10 +24,14 @@ func (s *server) reconcile(c *call) error {
 	if err := c.decode(&wire); err != nil {
 		return err
 	}
+	cursor, err := c.readCursor(wire.Cursor)
+	if err != nil {
+		return err
+	}
 	filter := queries.ReconcileFilter{
 		Source: wire.Source, Target: wire.Target, From: wire.From, To: wire.To,
 		Since: *cmp.Or(wire.Since, new(time.Time)), Until: *cmp.Or(wire.Until, new(time.Time)),
-		Match: wire.Match, Within: (*time.Duration)(wire.Within), AtLeastOne: wire.AtLeastOne, Cursor: wire.Cursor,
+		Match: wire.Match, Within: (*time.Duration)(wire.Within), AtLeastOne: wire.AtLeastOne, Cursor: cursor,
 		MayRead: func(channel string) bool { return s.may(c, access.Read, channel) },
 	}
 	switch {
@@ -47,6 +51,7 @@ func (s *server) reconcile(c *call) error {
 	if err := s.noteRead(c, 0, wire.Source, wire.Target); err != nil {
 		return err
 	}
+	page.Next = c.cursor(page.Next)
 	return c.respond(http.StatusOK, reconciliationOf(&page))
 }
 

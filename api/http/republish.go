@@ -93,7 +93,7 @@ func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 	if err != nil {
 		return api.RepublishPage{}, err
 	}
-	page := api.RepublishPage{Republishes: make([]api.Republish, len(republishes)), NextCursor: next}
+	page := api.RepublishPage{Republishes: make([]api.Republish, len(republishes)), NextCursor: c.cursor(next)}
 	for i := range republishes {
 		page.Republishes[i] = republishOf(republishes[i])
 	}

@@ -38,6 +38,7 @@ func (s *server) configurationHistory(c *call) error {
 	if err != nil {
 		return err
 	}
+	page.NextCursor = c.cursor(page.NextCursor)
 	return c.respond(http.StatusOK, page)
 }
 

@@ -112,6 +112,8 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/republishes/{id}/resume", access.Operate, s.resumeRepublish, resumeRepublishDoc},
 
 		{get, "/v1/log", access.Read, s.getLog, getLogDoc},
+		{get, "/v1/log/identity", access.SignedIn, s.getLogIdentity, getLogIdentityDoc},
+		{patch, "/v1/log/identity", access.Operate, s.nameLog, nameLogDoc},
 		{post, "/v1/log/seal", access.Operate, s.seal, sealDoc},
 		{get, "/v1/log/transactions", access.Operate, s.logTransactions, logTransactionsDoc},
 		{get, "/v1/log/segments", access.Operate, s.logSegments, logSegmentsDoc},

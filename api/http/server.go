@@ -65,6 +65,7 @@ type Config struct {
 	Heartbeat   time.Duration              // time without messages until a subscriber gets a heartbeat; default 15 s
 	Stuck       time.Duration              // timeout for a client that stops reading or sending; default 60 s
 	Logger      *slog.Logger               // default slog.Default()
+	LogID       eventstore.LogID           // which every response names; default: none
 	Version     string                     // version of the broker, for the status and the document; default "dev"
 	DatabaseURL string                     // URL without the password, for the status; default: none
 	PublishBody int64                      // maximum size of a publish request; default 24 MiB, enough for 16 MiB in base64
@@ -107,7 +108,7 @@ func New(cfg Config) *Handler {
 		cfg.Messages = cfg.Commands
 	}
 	if cfg.Access == nil {
-		cfg.Access = access.New(access.Config{Commands: cfg.Commands, Queries: cfg.Queries, Logger: cfg.Logger})
+		cfg.Access = access.New(access.Config{Commands: cfg.Commands, Queries: cfg.Queries, LogID: cfg.LogID, Logger: cfg.Logger})
 	}
 	if cfg.Tail == nil {
 		cfg.Tail = func(uint64) api.Tail { return api.Tail{Mode: "notify", Decoder: "pgoutput"} }
@@ -144,10 +145,10 @@ func New(cfg Config) *Handler {
 	}
 	s := &server{Config: cfg, started: time.Now().UTC(), crossOrigin: http.NewCrossOriginProtection(), refusals: refusals.New(cfg.Logger)}
 	s.sockets = ws.New(ws.Config{
-		Streams: cfg.Streams, Queues: cfg.Commands, Logger: cfg.Logger, Heartbeat: cfg.Heartbeat, Stuck: cfg.Stuck, Budget: cfg.Budget,
+		Streams: cfg.Streams, Queues: cfg.Commands, LogID: cfg.LogID, Logger: cfg.Logger, Heartbeat: cfg.Heartbeat, Stuck: cfg.Stuck, Budget: cfg.Budget,
 	})
 	s.durable = durable.New(durable.Config{
-		Commands: cfg.Commands, Queries: cfg.Queries, Streams: cfg.Streams, Closed: cfg.Closed, Stuck: cfg.Stuck,
+		Commands: cfg.Commands, Queries: cfg.Queries, Streams: cfg.Streams, Closed: cfg.Closed, LogID: cfg.LogID, Stuck: cfg.Stuck,
 	})
 	s.measured = s.newMetrics()
 	s.document = sync.OnceValue(func() []byte { return Document(cfg.Version) })
@@ -205,7 +206,7 @@ func (s *server) handle(r route) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		info := infoOf(c.Request)
 		info.hot, info.method, info.route = r.op.hot, r.method, r.path
-		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, stuck: s.Stuck, account: s.Budget.Account()}
+		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, log: s.LogID, stuck: s.Stuck, account: s.Budget.Account()}
 		defer call.account.Close()
 		call.expectBody()
 		if r.readable() {

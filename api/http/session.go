@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/api/access"
 	"leat/commands"
 )
 
@@ -49,18 +48,22 @@ func (s *server) beginSession(c *call) error {
 
 // logIn starts a session for the caller and sets the session cookie.
 func (s *server) logIn(c *call) (ends time.Time, err error) {
+	name, err := s.Access.CookieName(c.ctx())
+	if err != nil {
+		return ends, err
+	}
 	secret := commands.NewSecret()
 	if ends, err = s.Commands.BeginSession(c.ctx(), c.actor, c.identity.Session(secret)); err != nil {
 		return ends, err
 	}
 	s.changed(c)
-	http.SetCookie(c.w, sessionCookie(c.r, secret.Reveal(), ends))
+	http.SetCookie(c.w, sessionCookie(c.r, name, secret.Reveal(), ends))
 	return ends, nil
 }
 
-func sessionCookie(r *http.Request, value string, ends time.Time) *http.Cookie {
+func sessionCookie(r *http.Request, name, value string, ends time.Time) *http.Cookie {
 	return &http.Cookie{ //nolint:gosec // without TLS, browsers would refuse a secure cookie
-		Name: access.Cookie, Value: value, Path: "/", Expires: ends,
+		Name: name, Value: value, Path: "/", Expires: ends,
 		HttpOnly: true, SameSite: http.SameSiteStrictMode,
 		Secure: isSecure(r),
 	}
@@ -77,12 +80,16 @@ var endSessionDoc = operation{
 }
 
 func (s *server) endSession(c *call) error {
+	name, err := s.Access.CookieName(c.ctx())
+	if err != nil {
+		return err
+	}
 	if login := c.identity.Login(); login != "" {
 		if err := s.Commands.EndSession(c.ctx(), c.actor, login); err != nil {
 			return err
 		}
 	}
-	http.SetCookie(c.w, sessionCookie(c.r, "", time.Unix(1, 0)))
+	http.SetCookie(c.w, sessionCookie(c.r, name, "", time.Unix(1, 0)))
 	return s.done(c)
 }
 

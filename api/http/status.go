@@ -19,7 +19,12 @@ func (s *server) getStatus(c *call) error {
 	if err != nil {
 		return err
 	}
+	identity, err := s.Queries.LogIdentity(c.ctx())
+	if err != nil {
+		return err
+	}
 	wire := api.Status{
+		Identity:        api.LogIdentity(identity),
 		Version:         s.Version,
 		StartedAt:       s.started,
 		DatabaseURL:     s.DatabaseURL,

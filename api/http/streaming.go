@@ -48,7 +48,7 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	c.w.WriteHeader(http.StatusOK)
 
 	w := lineWriter{c: c, control: control, timeout: s.Stuck}
-	err = w.write(ctx, f.begin(nil, at))
+	err = w.write(ctx, f.begin(nil, at, s.LogID))
 	for err == nil {
 		err = w.next(ctx, f, subscription, s.Heartbeat)
 	}
@@ -207,7 +207,7 @@ const (
 // framing writes the messages of a stream as text.
 type framing interface {
 	contentType() string
-	begin(b []byte, at eventstore.Subscribed) []byte
+	begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []byte
 	message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte
 	// sign writes a heartbeat, or the new partitions of a group's member.
 	sign(b []byte, batch *eventstore.StreamBatch) []byte
@@ -219,7 +219,7 @@ type ndjson struct{}
 
 func (ndjson) contentType() string { return ndjsonType }
 
-func (ndjson) begin(b []byte, _ eventstore.Subscribed) []byte { return b }
+func (ndjson) begin(b []byte, _ eventstore.Subscribed, _ eventstore.LogID) []byte { return b }
 
 func (ndjson) message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte {
 	return append(api.AppendStreamLine(b, m, lease), '\n')
@@ -249,11 +249,13 @@ const (
 
 func (sse) contentType() string { return sseType }
 
-func (f *sse) begin(b []byte, at eventstore.Subscribed) []byte {
+func (f *sse) begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []byte {
 	f.epoch = at.Next.Epoch
 	b = appendRetry(b, retryMillis)
 	b = append(b, "event: subscribed\ndata: "...)
-	return append(appendJSON(b, api.SubscribedFrameOf(at)), "\n\n"...)
+	frame := api.SubscribedFrameOf(at)
+	frame.Log = log
+	return append(appendJSON(b, frame), "\n\n"...)
 }
 
 func (f *sse) message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte {

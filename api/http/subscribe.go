@@ -21,6 +21,7 @@ var subscribeDoc = operation{
 	query: []parameter{
 		query[string]("from", "where to begin: earliest, latest (the default: messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest"),
 		query[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),
+		logParameter,
 		query[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from"),
 		query[int]("partitions", "2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"),
 		query[string]("member", "name of the subscriber that reads with the point; a new subscriber with the same name takes over; default: a random name"),

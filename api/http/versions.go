@@ -23,7 +23,7 @@ func (s *server) listKeys(c *call) error {
 	if err != nil {
 		return err
 	}
-	page := api.KeyHeadPage{Keys: make([]api.KeyHead, len(keys)), NextCursor: next}
+	page := api.KeyHeadPage{Keys: make([]api.KeyHead, len(keys)), NextCursor: c.cursor(next)}
 	for i, k := range keys {
 		page.Keys[i].KeyVersion = k.KeyVersion
 		if k.Message != nil {

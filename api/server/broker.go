@@ -76,7 +76,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	work, cancel := context.WithCancel(context.Background())
 	b.cancel = cancel
 	b.commands = commands.New(commands.Config{
-		Pool: pool, Logger: logger, Notifier: b.notifier, Tasks: b.tasks, Work: work, Traces: telemetry.traces,
+		Pool: pool, LogID: config.logID, Logger: logger, Notifier: b.notifier, Tasks: b.tasks, Work: work, Traces: telemetry.traces,
 	})
 	b.async = async.New(async.Config{Pool: pool, Logger: logger, Off: config.Idle})
 	b.points = replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: logger, Broker: id})
@@ -96,7 +96,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		reader.ReadFrom(replica)
 	}
 	b.access = access.New(access.Config{
-		Commands: b.commands, Queries: reader, Logger: logger, Closed: config.isClosed(), Issuer: config.Issuer,
+		Commands: b.commands, Queries: reader, Logger: logger, Closed: config.isClosed(), Issuer: config.Issuer, LogID: config.logID,
 	})
 	subscriptions := streams{b.hub, b.commands, telemetry.traces}
 	b.mirrors = &mirrors.Mirrors{
@@ -106,7 +106,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	telemetry.metrics.MustRegister(inputGauge(input))
 	b.amqp = amqp.New(amqp.Config{
 		Commands: b.commands, Queries: reader, Access: b.access, Streams: subscriptions, Logger: logger, ID: id, Version: config.Version, Budget: input,
-		Readiness: ready,
+		Readiness: ready, LogID: config.logID,
 	})
 	b.api = httpapi.New(httpapi.Config{
 		Commands:    b.commands,
@@ -132,6 +132,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Origins:     config.Origins,
 		Logger:      logger,
 		Version:     config.Version,
+		LogID:       config.logID,
 		DatabaseURL: withoutSecrets(config.DirectURL),
 	})
 	telemetry.metrics.MustRegister(b.collectors(pool, config)...)
@@ -222,7 +223,7 @@ func (b *broker) serve(ctx context.Context, config Config) error {
 	if !isLocal(address) && b.scheme == "http" {
 		b.logger.Warn("other machines can reach the broker without TLS: tokens and messages are not encrypted", "address", address.String())
 	}
-	b.logger.Info("leat is serving", "url", urlOf(address, b.scheme), "version", b.version)
+	b.logger.Info("leat is serving", "url", urlOf(address, b.scheme), "version", b.version, "log", config.logID)
 	if config.AMQPListener != nil {
 		b.logger.Info("clients of RabbitMQ are welcome", "address", config.AMQPListener.Addr().String())
 		go func() { _ = b.amqp.Serve(config.AMQPListener) }() // endSessions stops the AMQP server

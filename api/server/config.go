@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	httpapi "leat/api/http"
+	"leat/eventstore"
 	"leat/replication"
 )
 
@@ -62,6 +63,7 @@ type Config struct {
 
 	file      *api.Configuration // the parsed Configuration file, or nil
 	unarchive bool               // continuous archiving is to be turned off (Archive was set to ArchiveOff)
+	logID     eventstore.LogID   // the log that the database holds
 	upgraded  bool               // this start upgraded the schema, locking out older brokers
 
 	metricsListener net.Listener // listens on MetricsListen

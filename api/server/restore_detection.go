@@ -15,6 +15,8 @@ import (
 // (generations of offsets).
 type restoreGate struct {
 	store atomic.Pointer[eventstore.Store] // nil until the broker has made its first check
+	log   eventstore.LogID
+	stop  context.CancelCauseFunc // stops the broker
 }
 
 const recoveringSQL = `-- server.recovering
@@ -34,6 +36,9 @@ func (g *restoreGate) check(ctx context.Context, conn *pgx.Conn) error {
 	}
 	if recovering {
 		return &pgconn.PgError{Severity: "FATAL", Code: "57P03", Message: "the server is a standby, or still in recovery"}
+	}
+	if err := g.checkLog(ctx, conn); err != nil {
+		return err
 	}
 	if err := store.NoticeRestoreOn(ctx, conn); conn.IsClosed() {
 		return err

@@ -231,6 +231,12 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 		}
 		defer replica.Close()
 	}
+	if config.logID, err = openLog(ctx, pool); err != nil {
+		return err
+	}
+	ctx, gate.stop = context.WithCancelCause(ctx)
+	defer gate.stop(nil)
+	gate.log = config.logID
 	b := newBroker(pool, replica, config, private, telemetry)
 	b.tasks.Manual = manualtasks.From(ctx)
 	if err := b.continueIntoArchive(ctx, config.Archive); err != nil {
@@ -243,5 +249,9 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 	if err := startStep(ctx, config, "load users and tokens", func() error { return b.prepareAccess(ctx, config) }); err != nil {
 		return err
 	}
-	return b.run(ctx, config, b.maintenance(config))
+	err = b.run(ctx, config, b.maintenance(config))
+	if cause := context.Cause(ctx); errors.Is(cause, errOtherLog) {
+		return cause
+	}
+	return err
 }

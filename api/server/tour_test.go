@@ -116,6 +116,8 @@ func (t *tour) startBroker() {
 	ctx := context.WithValue(t.Context(), inLoop{}, true)
 	telemetry, err := newTelemetry(ctx, t.config)
 	require.NoError(t, err)
+	t.config.logID, err = openLog(ctx, t.plain)
+	require.NoError(t, err)
 	b := newBroker(pool, nil, t.config, nil, telemetry)
 	t.broker = b
 	b.tasks.Manual = func(name string, run func(context.Context) (time.Duration, error)) { t.tasks.Store(name, run) }

@@ -79,7 +79,7 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 	c.OnRevoke(func(r commands.Revocation) { c.sendRevoked(ctx, s, r) })
 	c.OnSilence(func() { go c.awaitPong(s) })
 	h.begun.Store(c)
-	first := h.consuming(c)
+	first := h.consuming(c, s.server.config.LogID)
 	if err := s.send(ctx, first); err != nil {
 		return err
 	}
@@ -126,13 +126,13 @@ func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revoc
 	}
 }
 
-func (h *pusher) consuming(c *consumer) api.ConsumingFrame {
+func (h *pusher) consuming(c *consumer, log eventstore.LogID) api.ConsumingFrame {
 	mode := commands.Standard
 	if c.FIFO() {
 		mode = commands.FIFO
 	}
 	return api.ConsumingFrame{
-		Type: api.FrameConsuming, Queue: h.request.Queue, Mode: mode, Prefetch: h.request.Prefetch,
+		Type: api.FrameConsuming, Log: log, Queue: h.request.Queue, Mode: mode, Prefetch: h.request.Prefetch,
 		Lease: api.Duration(c.Lease()), Consumer: h.request.Consumer, Working: true, Flow: true, Snooze: true, Stacks: true, Causes: true,
 	}
 }

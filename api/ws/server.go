@@ -18,12 +18,13 @@ import (
 type Config struct {
 	Streams   api.Streams
 	Queues    Queues
-	Logger    *slog.Logger  // default: slog.Default()
-	Ping      time.Duration // time between two pings; default: 20 s
-	Pong      time.Duration // time limit for the response to a ping; default: 10 s
-	Stuck     time.Duration // time limit for writing a frame; default: 60 s
-	Heartbeat time.Duration // time without messages until the server sends a heartbeat; default: 15 s
-	Budget    *budget.Pool  // memory for frames being read; default: a private pool
+	LogID     eventstore.LogID // which the first frame names; default: none
+	Logger    *slog.Logger     // default: slog.Default()
+	Ping      time.Duration    // time between two pings; default: 20 s
+	Pong      time.Duration    // time limit for the response to a ping; default: 10 s
+	Stuck     time.Duration    // time limit for writing a frame; default: 60 s
+	Heartbeat time.Duration    // time without messages until the server sends a heartbeat; default: 15 s
+	Budget    *budget.Pool     // memory for frames being read; default: a private pool
 }
 
 // Server serves WebSocket connections until Shutdown.

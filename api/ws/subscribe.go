@@ -43,7 +43,9 @@ func (h *subscriber) run(ctx context.Context, s *session) error {
 	subscription = withOptionalLeases(subscription)
 	at := subscription.Subscribed()
 	h.begun.Store(&begun{subscription, at.Next.Epoch})
-	if err := s.send(ctx, api.SubscribedFrameOf(at)); err != nil {
+	frame := api.SubscribedFrameOf(at)
+	frame.Log = s.server.config.LogID
+	if err := s.send(ctx, frame); err != nil {
 		return err
 	}
 	for {

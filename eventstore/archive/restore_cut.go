@@ -163,8 +163,9 @@ with named as (
 select coalesce(string_agg(format('%s (%s)', c.name, c.kind), ', ' order by c.name), 'none'),
        leat_core.append('catalog.snapshot', null, 'leat', null, jsonb_build_object(
            'version', 1, 'as_of', $1::bigint - 1, 'table', 'channels', 'last_channel', max(c.id),
-           'rows', coalesce(jsonb_agg(to_jsonb(c) || jsonb_build_object('epoch', 1, 'declared_at', clock_timestamp())), '[]')))
-from channels c`
+           'rows', coalesce(jsonb_agg(to_jsonb(c) || jsonb_build_object('epoch', 1, 'declared_at', f.at)), '[]')))
+from channels c
+cross join (select e.at from leat.events e order by e.position limit 1) f -- the log ID derives from this time, so all restores must agree`
 
 const hasSnapshotSQL = `-- archive.hasSnapshot
 select exists (

@@ -60,6 +60,7 @@ func (r *Restore) finish(ctx context.Context, tx pgx.Tx) error {
 	}
 	r.result.At = r.result.At.UTC()
 	batch := &pgx.Batch{}
+	batch.Queue(`select leat_core.restore_log_identity()`)
 	batch.Queue(`delete from leat.home`)
 	batch.Queue(`select leat_core.notice_restore(true)`) // records the identity of this database
 	batch.Queue(beginEpochSQL, r.result.At, r.manifest.digest()).QueryRow(func(row pgx.Row) error { return row.Scan(&r.result.Epoch) })

@@ -39,6 +39,7 @@ const (
 	QueueFull           Code = "queue_full"           // a queue that would get the messages has reached its limit
 	RateExceeded        Code = "rate_exceeded"        // the producer publishes faster than the channel allows
 	EpochChanged        Code = "epoch_changed"        // the stream was declared again, or the database was restored: offsets mean other messages
+	WrongLog            Code = "wrong_log"            // the receipts, offsets or cursor of the request belong to another database
 	OffsetGone          Code = "offset_gone"          // the stream's retention has removed the offset
 	OffsetAhead         Code = "offset_ahead"         // the offset is beyond the end of the stream
 	StreamIsClosed      Code = "stream_closed"        // the stream takes no more messages, and its readers have reached its end
@@ -86,7 +87,7 @@ var codes = []Code{
 	PayloadTooLarge, HeadersTooLarge, KeyTooLong, ReceiptMalformed,
 	ChannelNotFound, ChannelConflict, ChannelNotEmpty, ChannelInUse, QueueInUse, ConsumerDisconnected,
 	LinkNotFound, LinkConflict, LinkCycle, OrderLost, MessageNotFound, MessageNotDead, MessageNotWaiting, Unroutable,
-	DedupConflict, ProducerRefused, QueueFull, RateExceeded, EpochChanged, OffsetGone, OffsetAhead, StreamIsClosed, SequenceConflict, EventsGone, PositionAhead, PointNotFound, PointConflict, PointTaken, PointMoved, CommitBehind,
+	DedupConflict, ProducerRefused, QueueFull, RateExceeded, EpochChanged, WrongLog, OffsetGone, OffsetAhead, StreamIsClosed, SequenceConflict, EventsGone, PositionAhead, PointNotFound, PointConflict, PointTaken, PointMoved, CommitBehind,
 	ProjectionNotFound, RelayNotFound, RelayConflict, MirrorNotFound, ScheduleNotFound,
 	RepublishNotFound, RepublishTaken, VersionConflict,
 	UserNotFound, UserConflict, TokenNotFound, NoAdmin, ConfigRefused,

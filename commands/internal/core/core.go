@@ -23,6 +23,7 @@ const BatchTimeout = 30 * time.Second
 // Env is the environment of a Broker's commands. See commands.Config for the first fields.
 type Env struct {
 	Pool     *pgxpool.Pool
+	LogID    eventstore.LogID
 	Logger   *slog.Logger
 	Notifier *eventstore.Notifier
 	Tasks    *eventstore.Tasks

@@ -1,7 +1,9 @@
 package publish
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"slices"
 
 	"leat/commands/internal/check"
@@ -33,6 +35,40 @@ func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
 	c.latestCause = max(c.latestCause, ids[len(ids)-1])
 	data := domain.AppendCauses(append(make([]byte, 0, 64), `{"causedBy":[`...), ids)
 	set(&c.extras, n, i, stmt.Text(string(append(data, "]}"...))))
+}
+
+// placeCauses moves the causes that belong to another log into a header, so that they are never looked up. named is
+// their log unless a message says otherwise. leat_core.place_causes does the same in SQL.
+func (p *submission) placeCauses(own, named eventstore.LogID) {
+	cloned := false
+	for _, i := range p.pending {
+		m := &p.messages[i]
+		if own == "" || len(m.CausedBy) == 0 || !own.Foreign(named) && !bytes.Contains(m.Headers, []byte(domain.CauseLogHeader)) {
+			continue
+		}
+		if !cloned { // leave the caller's messages unchanged
+			p.messages, cloned = slices.Clone(p.messages), true
+		}
+		p.messages[i].placeCauses(own, named)
+	}
+}
+
+func (m *Message) placeCauses(own, named eventstore.LogID) {
+	var text string
+	headers := map[string]json.RawMessage{}
+	_ = json.Unmarshal(m.Headers, &headers) // they are validated, so this only fails if there are none
+	_ = json.Unmarshal(headers[domain.CauseLogHeader], &text)
+	if id, err := domain.ParseLogID(text); err == nil { // any other value is an ordinary header
+		named = id
+		delete(headers, domain.CauseLogHeader)
+	}
+	if own.Foreign(named) {
+		headers[domain.ForeignCausesHeader], _ = json.Marshal(domain.ForeignCauses{Log: named, MessageIDs: ordered(m.CausedBy)}.String())
+		m.CausedBy = nil
+	}
+	if m.Headers = nil; len(headers) > 0 {
+		m.Headers, _ = json.Marshal(headers)
+	}
 }
 
 // causeChannelsSQL returns the channel of each cause. It stops at the first message missing from the log, for which it

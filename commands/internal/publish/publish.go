@@ -37,6 +37,8 @@ type PublishRequest struct {
 	// AllowCause gets the channel of each message that is named in CausedBy, or "" if the log does not have the message.
 	// Its error refuses the whole request; with AMQP, it only omits that cause. nil allows all causes.
 	AllowCause func(channel string) error
+	// CauseLog is the log that the causes belong to, unless a message has the header leat-log. Default: this log.
+	CauseLog eventstore.LogID
 }
 
 // Published is the outcome of one message.
@@ -144,6 +146,7 @@ func (pub *Publisher) preparePublish(ctx context.Context, db stmt.Querier, req P
 		return nil, err
 	}
 	p.addPending(now)
+	p.placeCauses(pub.env.LogID, req.CauseLog)
 	if req.AllowCause != nil {
 		if err := pub.allowCauses(ctx, db, p, req.AllowCause); err != nil {
 			return nil, err

@@ -134,6 +134,7 @@ var Table = []Row{
 	{Kind: "log.archived"},
 	{Kind: "log.dropped", Members: []string{"circuits", "keyVersions", "points"}},
 	{Kind: "log.restored"},
+	{Kind: "log.named"},
 	{Kind: "republish.started"},
 	{Kind: "republish.resumed"},
 	{Kind: "republish.advanced"},

@@ -435,6 +435,8 @@ class ConsumingFrame(TypedDict):
     flow: NotRequired[bool]
     """true: the broker accepts FlowFrames"""
     lease: str
+    log: NotRequired[str]
+    """ID of the log that the receipts and message IDs belong to"""
     mode: Literal["standard", "fifo"]
     prefetch: int
     """how many deliveries may be outstanding"""
@@ -872,6 +874,8 @@ class FlowMessage(TypedDict):
     """time of the first delivery from a queue"""
     erased: NotRequired[bool]
     """true: its content was erased"""
+    foreignCauses: NotRequired[ForeignCauses]
+    """causes of a published message that belong to another log, where the flow began"""
     messageId: int
     originMessageId: int
     parentMessageId: NotRequired[int]
@@ -905,6 +909,13 @@ class FlowStep(TypedDict):
     """of the message in its queue"""
     status: Literal["failed", "pending", "delayed"]
     """failed: a dead letter, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"""
+
+
+class ForeignCauses(TypedDict):
+    log: str
+    """ID of the log in which the flow began"""
+    messageIds: list[int]
+    """IDs of messages in that log"""
 
 Found = TypedDict(
     "Found",
@@ -1072,6 +1083,8 @@ class LimitPatch(TypedDict):
 
 
 class Lineage(TypedDict):
+    foreignCauses: NotRequired[ForeignCauses]
+    """causes of the origin that belong to another log"""
     messageId: int
     messages: list[LineageMessage]
     """the origin and its copies as a tree, depth first; copies of one message are in the order of their ids"""
@@ -1158,6 +1171,20 @@ class LogCheckpoint(TypedDict):
     """last position that the checkpoint of the size since covers"""
     to: int
     """last position that it covers"""
+
+
+class LogIdentity(TypedDict):
+    copy: NotRequired[bool]
+    """true: the database is a restored copy, and has not taken over from its original"""
+    id: str
+    """16 hexadecimal digits; every copy and restore of the database has the same ID"""
+    name: NotRequired[str]
+    """what an operator has called the log, such as production"""
+
+
+class LogName(TypedDict):
+    name: str
+    """such as production; empty: the log has no name"""
 
 LogPartition = TypedDict(
     "LogPartition",
@@ -2444,6 +2471,8 @@ class Status(TypedDict):
     """queues that use at least 90 % of their limit"""
     horizon: NotRequired[Holder]
     """session that holds back vacuum the longest; until it ends, vacuum cannot remove rows that were deleted since its start"""
+    identity: NotRequired[LogIdentity]
+    """which log the database holds"""
     lastPosition: int
     """last position that the log's sequence has given out"""
     open: bool
@@ -2605,6 +2634,8 @@ class SubscribedFrame(TypedDict):
     """generation of the point; commits and failure reports over HTTP repeat it, so that they cannot undo a reset"""
     leases: NotRequired[list[str] | None]
     """partitions of this member of a group; perhaps none at first"""
+    log: NotRequired[str]
+    """ID of the log that the offsets and message IDs belong to"""
     member: NotRequired[str]
     """name of the subscriber, if it reads with a point"""
     next: int

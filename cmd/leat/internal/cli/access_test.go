@@ -127,7 +127,7 @@ func TestSecretsStaySecret(t *testing.T) {
 	}
 	cookie := ask("POST", "/v1/session", "Bearer "+token, "").Get("Set-Cookie")
 	secrets := []string{secret, "$argon2id"}
-	for _, text := range []string{token, second.Token, ticket.Ticket, strings.TrimPrefix(strings.Split(cookie, ";")[0], "leat_session=")} {
+	for _, text := range []string{token, second.Token, ticket.Ticket, strings.SplitN(strings.Split(cookie, ";")[0], "=", 2)[1]} {
 		parts := strings.Split(text, "_")
 		require.Len(t, parts, 3)
 		secrets = append(secrets, parts[2])

@@ -44,11 +44,13 @@ func TestFlowsSurviveRebuildAndRestore(t *testing.T) {
 	require.Equal(t, flow, flowAfter)
 	require.Equal(t, observed, observedAfter)
 
+	log := clitest.Value[api.LogIdentity](p, "log", "name", "production")
 	dir, empty := filepath.Join(t.TempDir(), "archive"), dbtest.URL(dbtest.NewYoung(t))
 	p.Leat("archive", "--to", dir)
 	result := clitest.Command(t.Context(), "", "restore", "--archive", dir, "--database-url", empty, "--token-file", filepath.Join(t.TempDir(), "token"))
 	require.Zero(t, result.Code, result.Errs)
 	restored := clitest.Serve(t, "--database-url", empty)
+	require.Regexp(t, `(?m)^log +.*production \(`+string(log.ID)+`\)$`, restored.Leat("status"))
 	flowAfter, observedAfter = flows(restored, 1)
 	require.Equal(t, flow, flowAfter)
 	require.Equal(t, observed, observedAfter)

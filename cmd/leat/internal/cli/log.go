@@ -72,7 +72,7 @@ func logCommand(c *cli) *cobra.Command {
 		}
 		return readLog(c, filter, lines)
 	})
-	cmd.AddCommand(logPartitionsCommand(c), logSealCommand(c), logCheckpointCommand(c), logKeyCommand(c))
+	cmd.AddCommand(logNameCommand(c), logPartitionsCommand(c), logSealCommand(c), logCheckpointCommand(c), logKeyCommand(c))
 	return cmd
 }
 

@@ -67,11 +67,12 @@ func (c *call) onTerminal() error {
 	return nil
 }
 
-// confirm asks a question on a terminal.
+// confirm names the log, and asks a question on a terminal.
 func (c *call) confirm(question string) error {
 	if err := c.onTerminal(); err != nil {
 		return err
 	}
+	c.announceLog()
 	fmt.Fprintf(c.cmd.ErrOrStderr(), "%s [y/N] ", question)
 	response, err := bufio.NewReader(c.cmd.InOrStdin()).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {

@@ -103,6 +103,7 @@ var results = func() map[string][]result {
 	add(objectOf[benchReport](), "bench", "bench publish", "bench consume", "bench both", "bench latency", "bench stream")
 
 	add(listOf[api.Log]("partitions"), "log partitions")
+	add(objectOf[api.LogIdentity](), "log name")
 	add(objectOf[api.SealResult](), "log seal")
 	add(objectOf[archive.Manifest](), "archive")
 	add(objectOf[archive.Restored](), "restore")

@@ -63,6 +63,9 @@ func readyCommand(c *cli) *cobra.Command {
 
 func statusTable(t *table, s api.Status) {
 	t.row("version", fmt.Sprintf("%s, running since %s", s.Version, cellText(s.StartedAt)))
+	if s.Identity.ID != "" {
+		t.row("log", plain(s.Identity.String()))
+	}
 	if s.Open {
 		t.row("access", "open: every client that reaches the broker may do everything; leat user create makes the first user")
 	} else {

@@ -80,6 +80,9 @@ func flowTable(t *table, flow api.Flow) {
 		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), sourceText(via(m.Via), m.ParentMessageID, m.CausedBy),
 			orNone(m.RoutingKey), orNone(m.Publisher), flowContent(m))
 	}
+	for _, m := range flow.Messages {
+		foreignCausesRow(t, m.MessageID, m.ForeignCauses)
+	}
 }
 
 // flowContent says what a message is: its type, or else the start of its payload.

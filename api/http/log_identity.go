@@ -1,0 +1,83 @@
+package httpapi
+
+import (
+	"net/http"
+	"strings"
+
+	"leat/api"
+	"leat/eventstore"
+	"leat/eventstore/domain"
+)
+
+var getLogIdentityDoc = operation{
+	id: "getLogIdentity", shared: true, summary: "Get the ID and the name of the log, and whether the database is a copy",
+	responses: ok[api.LogIdentity]("The identity of the log."),
+}
+
+func (s *server) getLogIdentity(c *call) error {
+	identity, err := s.Queries.LogIdentity(c.ctx())
+	if err != nil {
+		return err
+	}
+	return c.respond(http.StatusOK, api.LogIdentity(identity))
+}
+
+var nameLogDoc = operation{
+	id: "nameLog", summary: "Give the log a name, such as production",
+	bodies:    takes[api.LogName](),
+	responses: ok[api.LogIdentity]("The identity of the log."),
+}
+
+func (s *server) nameLog(c *call) error {
+	var wire api.LogName
+	if err := c.decode(&wire); err != nil {
+		return err
+	}
+	if err := s.Commands.NameLog(c.ctx(), c.actor, wire.Name); err != nil {
+		return err
+	}
+	return s.getLogIdentity(c)
+}
+
+// logParameter stands in for the header Leat-Log, which a browser cannot send with a WebSocket or an EventSource.
+var logParameter = query[string]("log", "ID of the log that the offset belongs to; if the broker serves another log, the response is wrong_log")
+
+// checkLog refuses a request whose receipts, offsets or cursor belong to another log. A publish is exempt, because
+// its causes may.
+func (c *call) checkLog() (err error) {
+	text := c.r.Header.Get(api.LogHeader)
+	if c.op.socket && c.query.has(logParameter.name) {
+		text = c.query.filter(logParameter.name)
+	}
+	if text != "" {
+		if c.namedLog, err = domain.ParseLogID(text); err != nil {
+			return eventstore.NewError(eventstore.InvalidRequest, "The log of the request %v.", err)
+		}
+	}
+	if c.op.id == publishDoc.id {
+		return nil
+	}
+	if c.query.has("cursor") {
+		if c.query.given["cursor"][0], err = c.readCursor(c.query.text("cursor")); err != nil {
+			return err
+		}
+	}
+	return c.log.Check("The request", c.namedLog)
+}
+
+// cursor ties the cursor of a query to this log.
+func (c *call) cursor(next string) string {
+	if next == "" || c.log == "" {
+		return next
+	}
+	return next + "@" + string(c.log)
+}
+
+// readCursor undoes cursor. The cursors of earlier releases name no log.
+func (c *call) readCursor(text string) (string, error) {
+	next, suffix, _ := strings.Cut(text, "@")
+	if log, err := domain.ParseLogID(suffix); err == nil && next != "" {
+		return next, c.log.Check("The cursor", log)
+	}
+	return text, nil
+}

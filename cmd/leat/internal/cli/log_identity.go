@@ -1,0 +1,46 @@
+package cli
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"leat/api"
+	"leat/eventstore/domain"
+)
+
+func logNameCommand(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use:   "name [name]",
+		Short: "Show the ID and the name of the log, or give it a name",
+		Long: "Show the ID and the name of the log, or give it a name such as production. leat status, the console and every\n" +
+			"confirmation show both. The name \"\" removes it. The ID never changes, and a restore keeps both.",
+		Example: "  leat log name production\n  leat log name --field id",
+		RunE: c.remote(func(c *call) (err error) {
+			var log api.LogIdentity
+			if len(c.args) > 0 {
+				log, err = c.broker.NameLog(c.ctx(), c.args[0])
+			} else {
+				log, err = c.broker.LogIdentity(c.ctx())
+			}
+			if err != nil {
+				return err
+			}
+			return c.say(log, "%s", plain(log.String()))
+		}),
+	}
+}
+
+// announceLog says on stderr which log a destructive command is about to change. An older broker cannot tell.
+func (c *call) announceLog() {
+	if log, err := c.broker.LogIdentity(c.ctx()); err == nil {
+		fmt.Fprintf(c.cmd.ErrOrStderr(), "Log: %s\n", plain(log.String()))
+	}
+}
+
+// foreignCausesRow says that a flow began in another log, if it did.
+func foreignCausesRow(t *table, id domain.MessageID, causes *domain.ForeignCauses) {
+	if causes != nil {
+		t.row(fmt.Sprintf("the flow began in another log: message %d was caused by %s of the log %s", id, idList(causes.MessageIDs), plain(string(causes.Log))))
+	}
+}
