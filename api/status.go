@@ -30,6 +30,7 @@ type Status struct {
 	Rebuild         *Progress       `json:"rebuild,omitempty" doc:"progress of the rebuild, while viewsAlive is false"`
 	Backfills       []Backfill      `json:"backfills,omitempty" nullable:"false" doc:"background work on the existing log that is behind; absent if there is none"`
 	Restored        *Restored       `json:"restored,omitempty" doc:"when the broker last noticed that the database is another one than before: a restored dump, a copy, or an earlier state"`
+	Copy            *Copy           `json:"copy,omitempty" doc:"which copy of the log this database is"`
 	OpenCircuits    int64           `json:"openCircuits" doc:"routing keys of FIFO queues whose circuit is not closed"`
 	Paused          []string        `json:"paused" nullable:"false" doc:"paused queues, and paused replication points as stream/point"`
 	FullQueues      int64           `json:"fullQueues" doc:"queues that use at least 90 % of their limit"`
@@ -44,6 +45,14 @@ type Status struct {
 type Restored struct {
 	Position domain.Position `json:"position" doc:"position of the log.restored event; since then, streams have another epoch"`
 	At       time.Time       `json:"at"`
+}
+
+// Copy tells a database apart from its restored dumps and branches, which have the same log.
+type Copy struct {
+	ID            string          `json:"id" doc:"a random id; a failover keeps it, and a restored dump or a branch gets a new one"`
+	Position      domain.Position `json:"position,omitempty" doc:"position of the log.restored event with which this copy began; absent for an original"`
+	NeedsTakeover bool            `json:"needsTakeover" doc:"true: the original may still be running, so this database writes neither to its mirrors' targets nor to its archives"`
+	TakenOverAt   *time.Time      `json:"takenOverAt,omitempty" doc:"when an operator last declared that this database replaces its original"`
 }
 
 // Tail says how a broker learns of new messages in streams.

@@ -103,8 +103,8 @@ declare
     anew     boolean; -- the offset numbering of the table has restarted
     last     bigint;
 begin
-    select s.system_identifier as cluster, c.oid as relation, c.relfilenode as node into table_
-    from pg_control_system() s, pg_class c
+    select i.cluster, c.oid as relation, c.relfilenode as node into table_
+    from leat.identity i, pg_class c
     where c.oid = to_regclass(relay.source);
     if not found then
         raise exception 'There is no table % to relay from.', relay.source using errcode = 'LE003', column = 'table';

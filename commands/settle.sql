@@ -136,9 +136,7 @@ begin
             if event.kind = 'message.extended' then
                 until := greatest(until, event.due_at);
             else
-                -- The caller may treat the result as a confirmation, so force a WAL write: a commit waits for the disk
-                -- and the synchronous standby only if the transaction has written something.
-                perform pg_logical_emit_message(true, 'leat', '');
+                perform leat_core.force_wal_write(); -- the caller may treat the result as a confirmation
                 return substr(event.kind::text, length('message.') + 1);
             end if;
         end if;

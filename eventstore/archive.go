@@ -78,20 +78,31 @@ func (s *Store) ErasureReceipt(file Digest) (receipt string, err error) {
 }
 
 const takeOverArchiveSQL = `-- eventstore.takeOverArchive
-update leat.archiver a
-set owned_since = greatest(a.owned_since, (select h.copied from leat.home h)),
-    needs_takeover = false,
-    failure = case when a.needs_takeover then '' else a.failure end,
-    unfinished = true`
+with archiver as (
+    update leat.archiver a
+    set owned_since = greatest(a.owned_since, (select h.copied from leat.home h)),
+        needs_takeover = false,
+        failure = case when a.needs_takeover then '' else a.failure end,
+        unfinished = true
+    returning 1
+), home as (
+    update leat.home h
+    set needs_takeover = false,
+        taken_over_at = clock_timestamp()
+    where h.copied is not null or exists (select from archiver)
+    returning 1
+)
+select from archiver union all select from home`
 
-// TakeOverArchive lets this database write to its continuous archive although it is a restored copy. The original then loses
-// the archive. It returns NotFound without continuous archiving.
+// TakeOverArchive declares that this database, a restored copy, replaces its original. Its mirrors then continue, and it
+// may write to the original's archives, which the original loses. It is idempotent, and returns NotFound if the database
+// was never a copy and has no continuous archive.
 func (s *Store) TakeOverArchive(ctx context.Context) error {
 	done, err := s.pool.Exec(ctx, takeOverArchiveSQL)
 	if err != nil {
-		return fmt.Errorf("take over the archive: %w", FromPg(err))
+		return fmt.Errorf("take over from the original: %w", FromPg(err))
 	} else if done.RowsAffected() == 0 {
-		return NewError(NotFound, "The database has no continuous archive; start a broker with --archive first.")
+		return NewError(NotFound, "There is nothing to take over: the database is no copy, and has no continuous archive.")
 	}
 	return nil
 }

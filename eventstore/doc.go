@@ -72,11 +72,14 @@
 // # Restores
 //
 // leat.home identifies the database: by the server's system identifier, the database's oid, and
-// the timeline of its write-ahead log. NoticeRestore compares these with the current ones. If
+// the timeline of its write-ahead log or its branch on Neon. NoticeRestore compares these with the current ones. If
 // they differ, consumers may have read messages that this database does not have. A
 // log.restored event then begins a new epoch of each stream, at the stream's current end
 // (leat.epochs, a view). The sequence skips all positions that the original may have issued, so
 // code must not walk positions in fixed steps (TestRecoveryUnderRunningBroker, TestSkippedPositions).
+//
+// Unless the database has replaced its original, as in a failover, it is then a copy: it gets a new leat.home.copy_id, and
+// leat.home.needs_takeover is set until TakeOverArchive. Whatever writes outside the database asks that row (TestCopies).
 //
 // The number of the epoch is a time. A position would not be unique, because the same dump can
 // be restored twice. Offsets of an older epoch stay valid up to the beginning of the next epoch

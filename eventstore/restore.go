@@ -11,18 +11,21 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// witness is a message that existed at the last check. If it disappears, the database has been set back.
+// witness is what the last check has seen: a message, whose loss means that the database has been set back, and which
+// copy of the log the database was.
 type witness struct {
 	position *Position
 	at       *time.Time
+	copyID   *string
 }
 
 const noticeRestoreSQL = `-- eventstore.noticeRestore
 select coalesce(n.data ->> 'epoch', '0')::bigint,
        coalesce((n.data #>> '{from,cluster}') <> (n.data #>> '{to,cluster}'), false),
        coalesce(w.position, $2),
-       coalesce(w.at, $3)
-from leat_core.notice_restore($1, $2, $3) n (data)
+       coalesce(w.at, $3),
+       coalesce(n.serving::text, $4)
+from leat_core.notice_restore($1, $2, $3, $4::text::uuid) n
 left join (
     select e.position, e.at
     from (select e.position, e.at, e.kind from leat_core.active_events() e order by e.position desc limit 256) e
@@ -50,9 +53,9 @@ func (s *Store) noticeRestore(ctx context.Context, db querier, starting bool) er
 		next    witness
 	)
 	seen := cmp.Or(s.witness.Load(), &witness{})
-	rows, err := db.Query(ctx, noticeRestoreSQL, starting, seen.position, seen.at)
+	rows, err := db.Query(ctx, noticeRestoreSQL, starting, seen.position, seen.at, seen.copyID)
 	if err == nil {
-		_, err = pgx.ForEachRow(rows, []any{&epoch, &cluster, &next.position, &next.at}, func() error { return nil })
+		_, err = pgx.ForEachRow(rows, []any{&epoch, &cluster, &next.position, &next.at, &next.copyID}, func() error { return nil })
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" {
 		if starting {

@@ -3,39 +3,44 @@
 -- the last check.
 
 -- Detects that the database was restored, copied or reverted to an earlier state, and then begins a new epoch. Returns
--- the data of the log.restored event, or null. The parameters seen and seen_at identify the last published message that
--- the calling broker knows of. Its loss reveals a restored disk snapshot, which leaves the database's identity
--- unchanged.
+-- the data of the log.restored event, or null, and the database's copy ID. The parameters seen and seen_at identify the
+-- last published message that the calling broker knows of. Its loss reveals a restored disk snapshot, which leaves the
+-- database's identity unchanged. served is the copy ID that the broker's last call returned.
 --
 -- A new PostgreSQL timeline counts as a restore, unless it is a lossless failover: commits waited for a standby, this
 -- server was already running as a standby at the last commit, and a broker kept running throughout.
 --
 -- A restored database counts as a copy, whose original may still be running, unless it has replaced the original: a
 -- running broker has reached both at the same address, or it was a streaming standby until the end.
-create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null) returns jsonb
+create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null, served uuid default null,
+    out data jsonb, out serving uuid)
 language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare
     known    leat.home;
     now_     leat.identity;
     waits    boolean := current_setting('synchronous_standby_names') <> '' and current_setting('synchronous_commit') not in ('off', 'local');
-    replayed timestamptz := pg_last_xact_replay_timestamp();
+    branch_  text := leat_core.neon_branch();
+    replayed timestamptz;
+    promoted boolean; -- this server was running as a standby at the last commit
     lost     boolean := false;
     moved    boolean;
-    data     jsonb;
 begin
     if pg_is_in_recovery() then
-        return null;
+        return;
     end if;
     select i.* into now_ from leat.identity i;
     select h.* into known from leat.home h;
+    serving := known.copy_id;
     if seen > coalesce(known.restored, 0) and (seen_at < pg_postmaster_start_time() or known.timeline <> now_.timeline)
         and not exists (select from leat_core.event(seen) e where e.at = seen_at)
     then
         lost := not exists (select from leat.log_begin b where b.first_position > seen)
             and not exists (select from leat.log_gaps g where seen between g.low and g.high);
     end if;
-    if not lost and (known.cluster, known.database, known.timeline, known.synchronous) = (now_.cluster, now_.database, now_.timeline, waits) then
-        return null;
+    if not lost and (known.cluster, known.database, known.timeline, known.branch, known.synchronous)
+        = (now_.cluster, now_.database, now_.timeline, branch_, waits)
+    then
+        return;
     end if;
 
     -- Commit without waiting for a synchronous standby: a newly promoted server may have none yet, and new connections
@@ -44,35 +49,38 @@ begin
     lock table leat.home in share row exclusive mode;
     select h.* into known from leat.home h;
     if not found then
-        insert into leat.home (cluster, database, timeline, synchronous) values (now_.cluster, now_.database, now_.timeline, waits);
-        return null;
+        insert into leat.home (cluster, database, timeline, branch, synchronous) values (now_.cluster, now_.database, now_.timeline, branch_, waits)
+        returning copy_id into serving;
+        return;
     end if;
-    update leat.home h set cluster = now_.cluster, database = now_.database, timeline = now_.timeline, synchronous = waits;
+    update leat.home h set cluster = now_.cluster, database = now_.database, timeline = now_.timeline, branch = branch_, synchronous = waits
+    returning h.copy_id into serving;
     moved := (known.cluster, known.database) <> (now_.cluster, now_.database);
-    if not moved and not (lost and seen > coalesce(known.restored, 0)) and (known.timeline = now_.timeline
-        or (known.synchronous and pg_postmaster_start_time() < replayed
-            and (not starting or exists (select from leat.brokers b where b.until > clock_timestamp()))))
+    replayed := leat_core.if_available('pg_last_xact_replay_timestamp', null::timestamptz);
+    promoted := known.branch = branch_ and pg_postmaster_start_time() < replayed;
+    if not moved and known.branch = branch_ and not (lost and seen > coalesce(known.restored, 0)) and (known.timeline = now_.timeline
+        or (known.synchronous and promoted and (not starting or exists (select from leat.brokers b where b.until > clock_timestamp()))))
     then
-        return null;
+        return;
     end if;
     data := leat_core.begin_epoch(
         -- Estimate the time to which the database was restored. Add 100 ms to the last replayed commit, because commit
         -- times only roughly follow WAL order.
-        case when not moved and (lost or replayed is not null) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
+        case when not moved and (lost or replayed is not null or known.branch <> branch_) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
         jsonb_build_object(
             'from', jsonb_build_object('cluster', known.cluster::text, 'database', known.database::bigint, 'timeline', known.timeline),
-            'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline)));
-    if not moved and (seen is not null or pg_postmaster_start_time() < replayed and pg_last_wal_receive_lsn() is not null) then
-        update leat.home h set copied = known.copied;
-    end if;
-    return data;
+            'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline)),
+        is_copy => moved or (served = known.copy_id
+            or promoted and leat_core.if_available('pg_last_wal_receive_lsn', null::pg_lsn) is not null) is not true);
+    select h.copy_id into serving from leat.home h;
 end
 $$;
 
 -- Appends a log.restored event with data, and begins a new epoch (generation of offsets) of each stream. Returns the
 -- event's data. recovered is the time to which the database went back, or null if unknown. SQL callers may have
--- published since then, and their messages belong to the new epoch.
-create function leat_core.begin_epoch(recovered timestamptz, data jsonb) returns jsonb
+-- published since then, and their messages belong to the new epoch. With is_copy, the original may still be running, so
+-- the database gets a new copy ID and waits for a takeover.
+create function leat_core.begin_epoch(recovered timestamptz, data jsonb, is_copy boolean default true) returns jsonb
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     kept record; -- the last event that survived the restore
@@ -97,7 +105,13 @@ begin
     set restored = leat_core.append('log.restored', null, 'leat', '{}', data),
         restored_after = coalesce(kept.position, 0),
         restored_at = clock_timestamp();
-    update leat.home h set copied = h.restored;
+    update leat.home h
+    set copied = h.restored,
+        copied_at = greatest(clock_timestamp(), kept.at), -- the original's clock may be ahead
+        copy_id = gen_random_uuid(),
+        needs_takeover = true,
+        taken_over_at = null
+    where is_copy;
     return data;
 end
 $$;

@@ -86,6 +86,43 @@ func TestNoticeRestore(t *testing.T) {
 	require.EqualValues(t, 6, refused(second, 7))
 }
 
+// A database is a copy until its takeover, unless it has replaced the one that a running broker served.
+func TestCopies(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t)
+	running := eventstore.New(pool)
+	var id string
+	after := func(change string, store *eventstore.Store) (state string) {
+		_, err := pool.Exec(t.Context(), `update leat.home set `+change)
+		require.NoError(t, err)
+		require.NoError(t, store.NoticeRestore(t.Context(), store != running))
+		require.NoError(t, pool.QueryRow(t.Context(), `
+			select copy_id::text, concat_ws(', ', case when copy_id::text <> $1 then 'new' end, case when needs_takeover then 'waits' end)
+			from leat.home`, id).Scan(&id, &state))
+		return state
+	}
+	const nothing = "singleton = true"
+	require.Equal(t, "new", after(nothing, running))
+	require.ErrorIs(t, running.TakeOverArchive(t.Context()), &eventstore.Error{Code: eventstore.NotFound})
+	require.Empty(t, after("timeline = 0", running), "a failover, although nothing was ever published")
+	require.Empty(t, after("branch = 'a'", running), "a restore in place on Neon")
+	require.EqualValues(t, 2, one[int64](t, pool, `select count(*) from leat.events where kind = 'log.restored'`))
+
+	for change, store := range map[string]*eventstore.Store{
+		"timeline = 0": eventstore.New(pool),
+		"branch = 'a'": eventstore.New(pool),
+		"cluster = 0":  running,
+		"branch = 'a', copy_id = gen_random_uuid()": running, // a preview's branch is reset from production
+	} {
+		require.Equal(t, "new, waits", after(change, store), change)
+		require.Equal(t, "waits", after(nothing, running), change)
+		require.Equal(t, "waits", after("timeline = 0", running), "a failover of the copy")
+		require.NoError(t, store.TakeOverArchive(t.Context()))
+		require.NoError(t, store.TakeOverArchive(t.Context()))
+		require.Empty(t, after(nothing, running), change)
+	}
+}
+
 // A broker also works if its role may not read the identity of the database.
 func TestNoticeRestoreMayNot(t *testing.T) {
 	t.Parallel()

@@ -1,12 +1,82 @@
+-- Calls a function or reads a view that a hosted service may refuse, and returns fallback if it does. Aurora, for one,
+-- has no functions about the replay of the write-ahead log. docs/operations/postgresql.md lists what is then lost.
+create function leat_core.if_available(feature text, fallback anyelement) returns anyelement
+language plpgsql set search_path = '' as $$
+begin
+    case feature
+    when 'pg_control_system' then return (select s.system_identifier from pg_control_system() s);
+    when 'pg_current_wal_lsn' then return pg_current_wal_lsn();
+    when 'pg_walfile_name' then return pg_walfile_name(pg_current_wal_lsn());
+    when 'pg_last_xact_replay_timestamp' then return pg_last_xact_replay_timestamp();
+    when 'pg_last_wal_receive_lsn' then return pg_last_wal_receive_lsn();
+    when 'pg_logical_emit_message' then return pg_logical_emit_message(true, 'leat', '');
+    when 'pg_stat_replication' then return (select count(*) from pg_catalog.pg_stat_replication);
+    when 'pg_replication_slots' then return (select count(*) from pg_catalog.pg_replication_slots);
+    end case;
+exception
+    when feature_not_supported or object_not_in_prerequisite_state or insufficient_privilege or undefined_function or undefined_table then
+        return fallback;
+end
+$$;
+
 -- Returns the end of the write-ahead log, or null if the server does not reveal it: on a standby,
 -- and on Aurora without logical replication.
 create function leat_core.wal_end() returns pg_lsn
+language sql set search_path = '' as $$
+    select leat_core.if_available('pg_current_wal_lsn', null::pg_lsn)
+$$;
+
+-- Makes the commit wait for the disk and the synchronous standby, which it does only if the transaction has written to
+-- the write-ahead log. A row lock is such a write too, but concurrent transactions would contend for the row.
+create function leat_core.force_wal_write() returns void
 language plpgsql set search_path = '' as $$
 begin
-    return pg_current_wal_lsn();
-exception
-    when object_not_in_prerequisite_state or feature_not_supported then return null;
+    if current_setting('leat.wal_written', true) = 'on' then -- each write would take a subtransaction
+        return;
+    elsif leat_core.if_available('pg_logical_emit_message', null::pg_lsn) is null then
+        perform from leat.home for key share;
+    end if;
+    perform set_config('leat.wal_written', 'on', true);
 end
+$$;
+
+-- Returns the ID of the branch on Neon, which a restore there changes too, or '' on any other server.
+create function leat_core.neon_branch() returns text
+language sql stable as $$
+    select coalesce(current_setting('neon.timeline_id', true), '')
+$$;
+
+-- Returns the name of the hosted service that runs this server, or null if it is none that Leat knows.
+create function leat_core.hosted_service() returns text
+language sql stable set search_path = '' as $$
+    select case
+        when coalesce(to_regrole('rds_replication'), to_regrole('rds_superuser')) is not null then 'Amazon RDS' -- and Aurora
+        when leat_core.neon_branch() <> '' then 'Neon'
+        when to_regrole('alloydbsuperuser') is not null then 'AlloyDB'
+        when to_regrole('cloudsqlsuperuser') is not null then 'Cloud SQL'
+        when to_regrole('azure_pg_admin') is not null then 'Azure'
+        when to_regrole('supabase_admin') is not null then 'Supabase'
+    end
+$$;
+
+-- Returns how to change a setting of this server: as SQL, or as a comment where ALTER SYSTEM is refused.
+create function leat_core.setting_advice(setting text, value text) returns text
+language sql stable set search_path = '' as $$
+    select case
+        when h.service is null and current_setting('allow_alter_system', true) is distinct from 'off'
+            then format('alter system set %s = %s', s.name, value)
+                || case when s.context = 'postmaster' then ' -- and restart PostgreSQL' else '; select pg_reload_conf()' end
+        when h.service = 'Neon' and s.name = 'max_connections' then '-- choose a larger compute size, or lower pool_max_conns in the URL of the database'
+        when h.service = 'Neon' then format('-- ask Neon''s support to set %s to %s', s.name, value)
+        when (h.service, s.name) = ('Amazon RDS', 'wal_level') then '-- set rds.logical_replication to 1 in the parameter group, and reboot'
+        when (h.service, s.name) = ('Cloud SQL', 'wal_level') then '-- set the database flag cloudsql.logical_decoding to on'
+        when (h.service, s.name) = ('AlloyDB', 'wal_level') then '-- set the database flag alloydb.logical_decoding to on'
+        else format('-- set %s to %s in %s', s.name, value,
+                case h.service when 'Amazon RDS' then 'the parameter group' else coalesce('the settings of your server at ' || h.service, 'the server''s configuration') end)
+            || case when s.context = 'postmaster' then ', and restart PostgreSQL' else '' end
+    end
+    from pg_catalog.pg_settings s, leat_core.hosted_service() h (service)
+    where s.name = setting_advice.setting
 $$;
 
 -- Raises an error if the isolation level is stricter than read committed. This guards operations that take a lock and

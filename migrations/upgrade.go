@@ -58,7 +58,7 @@ func (u *upgrade) adviseOnLocks(ctx context.Context, err error) error {
 		return err
 	}
 	return fmt.Errorf("%w: the upgrade locks all %d partitions of the log with their indexes, and was rolled back. "+
-		"Run \"alter system set max_locks_per_transaction = %d\", restart PostgreSQL, and upgrade again", err, partitions, locks)
+		"Set max_locks_per_transaction = %d in the server's configuration, restart PostgreSQL, and upgrade again", err, partitions, locks)
 }
 
 // shortLockTimeoutSQL keeps other transactions from queueing for long behind an upgrade that waits for a table.

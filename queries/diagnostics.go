@@ -21,29 +21,27 @@ type Fault struct {
 // Examined lists the names of the checks that Examine runs.
 var Examined = []string{"durability", "autovacuum", "horizon", "log", "partitions", "indexes", "connections", "locks", "rights", "streams", "slots"}
 
-const restart = ` -- and restart PostgreSQL`
-
-// Conditions that recognize managed services.
 const (
 	// On Neon, a commit waits for the storage service as for a synchronous standby. The local disk is only a cache.
-	onNeon = `(current_setting('neon.timeline_id', true) <> '' and current_setting('synchronous_commit') not in ('off', 'local')) is true`
-	// RDS and Aurora have parameter groups instead of ALTER SYSTEM, and this role instead of the attribute REPLICATION.
-	onRDS = `to_regrole('rds_replication') is not null`
+	onNeon = `(leat_core.neon_branch() <> '' and current_setting('synchronous_commit') not in ('off', 'local'))`
+	// Logical replication helps only streams, and brokers do not use it beside a synchronous standby, which Neon always has.
+	wantsTail = `(current_setting('synchronous_standby_names') = '' and leat_core.hosted_service() is distinct from 'Neon'
+    and exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null))`
 )
 
 // Settings that are wrong, and where each of them was set.
 const wrongSettingsSQL = `-- queries.wrongSettings
 select w.name,
        format('%s is %s: %s', s.name, s.setting, w.why),
-       case when s.name = 'wal_level' and ` + onRDS + ` then '-- set rds.logical_replication to 1 in the parameter group, and reboot'
-       else case s.source
-           when 'database' then format('alter database %I reset %s', current_database(), s.name)
-           when 'user' then format('alter role %I reset %s', current_user, s.name)
-           when 'database user' then format('alter role %I in database %I reset %s', current_user, current_database(), s.name)
-           when 'command line' then format('-- start PostgreSQL without %s=%s on its command line', s.name, s.setting)
-           when 'client' then format('-- remove %s=%s from the URL of the database', s.name, s.setting)
-           else format('alter system set %s = %s', s.name, w.good)
-       end || case when s.source in ('command line', 'client') then '' when s.context = 'postmaster' then '` + restart + `' else '; select pg_reload_conf()' end end
+       case
+           when s.source = 'database' then format('alter database %I reset %s', current_database(), s.name)
+           when s.source = 'user' then format('alter role %I reset %s', current_user, s.name)
+           when s.source = 'database user' then format('alter role %I in database %I reset %s', current_user, current_database(), s.name)
+           when s.source = 'client' then format('-- remove %s=%s from the URL of the database', s.name, s.setting)
+           when s.source = 'command line' and leat_core.hosted_service() is null
+               then format('-- start PostgreSQL without %s=%s on its command line', s.name, s.setting)
+           else leat_core.setting_advice(s.name, w.good)
+       end
 from (values
     ('durability', 'fsync', '{off}'::text[], 'on', 'a crash of the machine can destroy the database'),
     ('durability', 'full_page_writes', '{off}', 'on', 'a crash of the machine can destroy the database'),
@@ -52,8 +50,7 @@ from (values
     ('streams', 'wal_level', '{minimal,replica}', 'logical', 'readers of streams get messages later, and cost more queries')
 ) w (name, setting, bad, good, why)
 join pg_catalog.pg_settings s on s.name = w.setting and s.setting = any (w.bad) and not (w.name = 'durability' and ` + onNeon + `)
-where w.name <> 'streams'
-   or exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null)`
+where w.name <> 'streams' or ` + wantsTail
 
 const wrongTablesSQL = `-- queries.wrongTables
 select 'autovacuum',
@@ -99,7 +96,7 @@ const wrongConnectionsSQL = `-- queries.wrongConnections
 select 'connections',
        format('max_connections is %s, but %s brokers can use %s connections each, and other programs use %s: connections are refused under load',
            m.most, b.brokers, $1::integer, o.others),
-       format('alter system set max_connections = %s` + restart + `', b.brokers * $1::integer + o.others + 20)
+       leat_core.setting_advice('max_connections', (b.brokers * $1::integer + o.others + 20)::text)
 from (select current_setting('max_connections')::integer as most, current_setting('superuser_reserved_connections')::integer as reserved) m
 cross join (select greatest(count(*), 1) as brokers from leat.brokers b where b.until > clock_timestamp()) b
 cross join (
@@ -116,7 +113,7 @@ where b.brokers * $1::integer + o.others > m.most - m.reserved`
 const wrongLocksSQL = `-- queries.wrongLocks
 select 'locks',
        format('PostgreSQL has room for %s locks, and %s: when they run out, any statement can fail', t.sessions * t.each, n.who),
-       format('alter system set max_locks_per_transaction = %s` + restart + `', 64 * (4 * n.locks / t.sessions / 64 + 1))
+       leat_core.setting_advice('max_locks_per_transaction', (64 * (4 * n.locks / t.sessions / 64 + 1))::text)
 from (
     select current_setting('max_locks_per_transaction')::integer as each,
            current_setting('max_connections')::integer + current_setting('max_prepared_transactions')::integer as sessions
@@ -148,7 +145,7 @@ union all
 select 'streams', s.detail, s.mend
 from (
     select format('the role %s may not replicate, and so not read the write-ahead log: readers of streams get messages later', r.rolname) as detail,
-           format(case when ` + onRDS + ` then 'grant rds_replication to %I' else 'alter role %I replication' end, r.rolname) as mend
+           format(case when to_regrole('rds_replication') is not null then 'grant rds_replication to %I' else 'alter role %I replication' end, r.rolname) as mend
     from pg_catalog.pg_roles r
     where r.rolname = current_user
       and not r.rolreplication
@@ -161,7 +158,7 @@ from (
     where n.nspname = 'leat'
       and not has_database_privilege(n.nspowner, current_database(), 'create')
 ) s
-where exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null)`
+where ` + wantsTail
 
 // wrongSlotsSQL reports problems with replication slots, such as unused or lagging ones that retain WAL. A broker has
 // only a temporary slot, while it serves stream readers; other slots belong to other programs.
@@ -182,7 +179,7 @@ where s.active
 union all
 select 'slots',
        format('%s is %s, and other programs use %s: %s brokers need one each to read streams', m.name, m.setting, m.used, b.brokers),
-       format('alter system set %s = %s` + restart + `', m.name, m.used + b.brokers + 10)
+       leat_core.setting_advice(m.name, (m.used + b.brokers + 10)::text)
 from (
     select s.name, s.setting::integer as setting, case s.name
         when 'max_replication_slots' then (select count(*) from pg_catalog.pg_replication_slots r where not r.temporary)
@@ -192,7 +189,7 @@ from (
 ) m
 cross join (select greatest(count(*), 1) as brokers from leat.brokers b where b.until > clock_timestamp()) b
 where m.used + b.brokers > m.setting
-  and exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null)`
+  and ` + wantsTail
 
 // Standbys, and what is wrong with them. Programs that read the write-ahead log are listed as
 // standbys, too. Without pg_read_all_stats, the role cannot see their state.
@@ -210,9 +207,11 @@ select 'durability',
        case when s.readers is null
            then format('commits wait for a synchronous standby (%s), and none is connected: publishes and acks fail', s.names)
            else format('%s reads the write-ahead log and keeps no copy, but commits wait for it as for a standby (%s): a failover loses confirmed messages', s.readers, s.names) end,
-       case when s.readers is null
-           then 'alter system set synchronous_standby_names = ''''; select pg_reload_conf() -- or start the standby: without one, a failover loses confirmed messages'
-           else '-- name the standbys in synchronous_standby_names' end
+       case
+           when leat_core.hosted_service() is not null then format('-- check the standbys of your server at %s, which manages them', leat_core.hosted_service())
+           when s.readers is not null then '-- name the standbys in synchronous_standby_names'
+           else leat_core.setting_advice('synchronous_standby_names', quote_literal('')) || ' -- or start the standby: without one, a failover loses confirmed messages'
+       end
 from (` + standbysSQL + `) s
 where s.names <> ''
   and not ` + onNeon + `
@@ -230,8 +229,21 @@ select case
        end
 from (` + standbysSQL + `) s`
 
-// Guarantee describes how durably a confirmed message is stored, provided that Examine finds no durability fault.
+const showsReplicationSQL = `-- queries.showsReplication
+select leat_core.if_available('pg_stat_replication', -1::bigint) >= 0 and leat_core.if_available('pg_replication_slots', -1::bigint) >= 0`
+
+// showsReplication reports whether the server lets this role see its standbys and slots.
+func (q *Queries) showsReplication(ctx context.Context) (shown bool, err error) {
+	err = q.pool.QueryRow(ctx, showsReplicationSQL).Scan(&shown)
+	return shown, wrap(err, "look at the standbys")
+}
+
+// Guarantee describes how durably a confirmed message is stored, provided that Examine finds no durability fault. It
+// returns "" if the server does not show its standbys.
 func (q *Queries) Guarantee(ctx context.Context) (text string, err error) {
+	if shown, err := q.showsReplication(ctx); !shown {
+		return "", err
+	}
 	err = q.pool.QueryRow(ctx, guaranteeSQL).Scan(&text)
 	return text, wrap(err, "look at the standbys")
 }
@@ -244,11 +256,18 @@ func (q *Queries) Examine(ctx context.Context, connections int, timeout time.Dur
 	if err != nil {
 		return nil, err
 	}
+	replication, err := q.showsReplication(ctx)
+	if err != nil {
+		return nil, err
+	}
 	faults := status.Held(timeout, timeout)
 	for _, s := range []struct {
 		sql  string
 		args []any
 	}{{wrongSettingsSQL, nil}, {wrongStandbysSQL, nil}, {wrongTablesSQL, nil}, {wrongConnectionsSQL, []any{connections}}, {wrongLocksSQL, nil}, {wrongRightsSQL, nil}, {wrongSlotsSQL, nil}} {
+		if !replication && (s.sql == wrongStandbysSQL || s.sql == wrongSlotsSQL) {
+			continue
+		}
 		found, err := collect(ctx, q.pool, pgx.RowToStructByPos[Fault], s.sql, s.args...)
 		if err != nil {
 			return nil, wrap(err, "examine the database")

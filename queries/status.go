@@ -32,6 +32,7 @@ type Status struct {
 	Sessions        []Sessions
 	Brokers         []Broker
 	Restored        *Restored // nil if the database was never restored
+	Copy            *Copy     // nil until a broker has started
 	Archive         *Archive  // nil without continuous archiving
 	WALEnd          uint64    // end of the write-ahead log in bytes; 0 on a standby
 }
@@ -40,6 +41,14 @@ type Status struct {
 type Restored struct {
 	Position eventstore.Position // position of the log.restored event
 	At       time.Time
+}
+
+// Copy says which copy of the log the database is.
+type Copy struct {
+	ID            string              // a failover keeps it, a restore or a branch draws a new one
+	Position      eventstore.Position // of the log.restored event with which the copy began; 0 for an original
+	NeedsTakeover bool                // the original may still be running
+	TakenOverAt   *time.Time
 }
 
 // Broker is a broker that is alive.
@@ -83,7 +92,11 @@ select current_setting('server_version'),
        (select count(*) from leat.channels c where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null and ` + fullSQL + ` >= 0.9),
        coalesce(leat_core.wal_end() - '0/0'::pg_lsn, 0)::bigint,
        h.restored,
-       h.restored_at
+       h.restored_at,
+       coalesce(h.copy_id::text, ''),
+       coalesce(h.copied, 0),
+       coalesce(h.needs_takeover, false),
+       h.taken_over_at
 from leat.rebuild_seq r
 cross join leat.position_seq s
 left join leat.home h on true
@@ -146,11 +159,16 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 		s          Status
 		restored   *eventstore.Position
 		restoredAt *time.Time
+		which      Copy
 	)
 	err := q.pool.QueryRow(ctx, statusSQL).Scan(&s.ServerVersion, &s.Database, &s.StartedAt, &s.Now, &s.LastPosition,
-		&s.SettledPosition, &s.PartitionedTo, &s.Checkpoint, &s.CheckpointAt, &s.ViewsAlive, &s.Rebuild.Done, &s.Rebuild.Total, &s.Unplaced, &s.OpenCircuits, &s.Paused, &s.FullQueues, &s.WALEnd, &restored, &restoredAt)
+		&s.SettledPosition, &s.PartitionedTo, &s.Checkpoint, &s.CheckpointAt, &s.ViewsAlive, &s.Rebuild.Done, &s.Rebuild.Total, &s.Unplaced, &s.OpenCircuits, &s.Paused, &s.FullQueues, &s.WALEnd, &restored, &restoredAt,
+		&which.ID, &which.Position, &which.NeedsTakeover, &which.TakenOverAt)
 	if err != nil {
 		return s, wrap(err, "read status")
+	}
+	if which.ID != "" {
+		s.Copy = &which
 	}
 	if restored != nil {
 		s.Restored = &Restored{*restored, *restoredAt}

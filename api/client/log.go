@@ -35,8 +35,8 @@ func (c *Client) NoteArchive(ctx context.Context, r api.ArchivedRange) (api.Arch
 	return call[api.ArchiveResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archived"}, body: r})
 }
 
-// TakeOverArchive lets a restored database write to the original database's continuous archive. The original can then
-// no longer write to it.
+// TakeOverArchive declares that a restored database replaces its original. Its mirrors then continue, and it may write to
+// the original's archives, which the original loses. It needs no archive.
 func (c *Client) TakeOverArchive(ctx context.Context) error {
 	_, err := call[struct{}](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archive", "takeover"}})
 	return err

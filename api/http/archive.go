@@ -22,16 +22,17 @@ func OfArchive(r *archive.Reader, logger *slog.Logger) http.Handler {
 }
 
 var takeOverArchiveDoc = operation{
-	id: "takeOverArchive", summary: "Let a restored database write to the continuous archive of its original",
-	about:     "The original can no longer continue the archive, and the erasures of this database are applied to it. The request is idempotent.",
-	responses: []response{{status: http.StatusNoContent, doc: "The archive belongs to this database."}},
+	id: "takeOverArchive", summary: "Let a restored database replace its original",
+	about: "Its mirrors continue, and it may write to the original's archives. The original can then no longer continue them, " +
+		"and the erasures of this database are applied to them. The request is idempotent, and needs no archive.",
+	responses: []response{{status: http.StatusNoContent, doc: "This database has replaced its original."}},
 }
 
 func (s *server) takeOverArchive(c *call) error {
 	if err := s.Log.Store.TakeOverArchive(c.ctx()); err != nil {
 		return err
 	}
-	s.Logger.Warn("this database has taken over the continuous archive", "actor", c.actor)
+	s.Logger.Warn("this database has taken over from its original", "actor", c.actor)
 	c.w.WriteHeader(http.StatusNoContent)
 	return nil
 }

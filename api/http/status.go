@@ -62,6 +62,9 @@ func (s *server) getStatus(c *call) error {
 	if status.Restored != nil {
 		wire.Restored = &api.Restored{Position: status.Restored.Position, At: status.Restored.At.UTC()}
 	}
+	if which := status.Copy; which != nil {
+		wire.Copy = &api.Copy{ID: which.ID, Position: which.Position, NeedsTakeover: which.NeedsTakeover, TakenOverAt: utc(which.TakenOverAt)}
+	}
 	if !status.ViewsAlive {
 		wire.Rebuild = &api.Progress{Done: status.Rebuild.Done, Total: status.Rebuild.Total}
 	}

@@ -60,12 +60,14 @@ func (d doctor) examine(ctx context.Context) api.Examination {
 	if d.connection(ctx) && d.schema(ctx) {
 		d.observe(ctx)
 		d.database(ctx)
+		d.hosting(ctx)
 		d.queueViews(ctx)
 		d.consumers()
 		d.flows(ctx)
 		d.space(ctx)
 		d.memory(ctx)
 		d.retention(ctx)
+		d.takeover()
 		d.archive()
 		d.evidence(ctx)
 		d.standby(ctx)
@@ -196,17 +198,21 @@ func (d *doctor) space(ctx context.Context) {
 }
 
 const cancelsQueriesSQL = `-- server.cancelsQueries
-select pg_is_in_recovery() and not current_setting('hot_standby_feedback')::boolean`
+select pg_is_in_recovery() and not current_setting('hot_standby_feedback')::boolean,
+       leat_core.setting_advice('hot_standby_feedback', 'on')`
 
 // standby checks that the replica lets long queries finish. The task "replica" reports one that is unreachable.
 func (d *doctor) standby(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, probeWithin)
 	defer cancel()
-	var cancels bool
+	var (
+		cancels bool
+		advice  string
+	)
 	switch {
-	case d.replica == nil || d.replica.Pool().QueryRow(ctx, cancelsQueriesSQL).Scan(&cancels) != nil:
+	case d.replica == nil || d.replica.Pool().QueryRow(ctx, cancelsQueriesSQL).Scan(&cancels, &advice) != nil:
 	case cancels:
-		d.wrong("replica", "alter system set hot_standby_feedback = on; select pg_reload_conf() -- on the standby",
+		d.wrong("replica", advice+" -- on the standby",
 			"hot_standby_feedback is off: the standby cancels long audit queries, which then run again on the primary")
 	default:
 		d.ok("replica", "")

@@ -36,7 +36,7 @@ from (
     where t.revoked_at is null and coalesce(t.expires_at, 'infinity') > clock_timestamp()
       and not exists (select from leat.token_secrets s where s.id = t.id)
     union all
-    select 'These mirrors resume when a broker starts, and need their credentials in its environment', m.name from leat.mirrors m
+    select 'These mirrors resume after leat archive --takeover, and need their credentials in the broker''s environment', m.name from leat.mirrors m
     union all
     select 'These relays need their tables, which are not archived', r.name from leat.relays r where to_regclass(r.source) is null
     union all

@@ -3,6 +3,7 @@ package alerts
 import (
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"leat/eventstore"
@@ -12,6 +13,8 @@ import (
 
 // MoreSpace is the fix for a full disk.
 const MoreSpace = "leat serve --log-retention 2160h -- or give the disk more space"
+
+const takeover = "leat archive --takeover"
 
 // QueueUnattended returns how long a queue has had a ready message and no consumer. A polling consumer has no
 // connection, so the time restarts whenever it takes or settles a message.
@@ -203,6 +206,9 @@ func stoppedReaders(s *State) (found []finding) {
 	}
 	for _, m := range s.Mirrors {
 		add("mirror", m.Name, m.Failure, "show")
+		if which := s.Status.Copy; which != nil && which.NeedsTakeover && strings.Contains(m.Failure, takeover) {
+			found[len(found)-1].fix = takeover + " -- only if this database replaces the original; otherwise " + command("mirror stop", m.Name)
+		}
 	}
 	for _, schedule := range s.Schedules {
 		add("schedule", schedule.Name, schedule.Failure, "show")
@@ -232,7 +238,7 @@ func laggingArchive(s *State) []finding {
 	switch {
 	case a.NeedsTakeover:
 		f.detail = fmt.Sprintf("this database is a copy, and does not write to the archive %s of its original; retention and erasures wait", a.Location)
-		f.fix = "leat archive --takeover -- only if this database replaces the original; otherwise use another --archive, or --archive off"
+		f.fix = takeover + " -- only if this database replaces the original; otherwise use another --archive, or --archive off"
 	case a.Failure != "":
 		f.detail += ": " + a.Failure
 	default:

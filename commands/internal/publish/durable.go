@@ -97,10 +97,8 @@ where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
 select leat_core.record_catalog('producer.advanced', $1, nullif($5, ''),
     jsonb_build_object('producer', $2::text, 'epoch', $3::bigint, 'seq', $4::text))`
 
-	// confirmSQL forces a WAL write, because a commit waits for the disk and the synchronous standby only if the
-	// transaction has written something.
 	confirmSQL = `-- commands.confirm
-select pg_logical_emit_message(true, 'leat', '')`
+select leat_core.force_wal_write()`
 
 	closeStreamSQL = `-- commands.closeStream
 with closed as (

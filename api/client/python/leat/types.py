@@ -450,6 +450,17 @@ class ConsumingFrame(TypedDict):
     """true: the broker accepts WorkingFrames"""
 
 
+class Copy(TypedDict):
+    id: str
+    """a random id; a failover keeps it, and a restored dump or a branch gets a new one"""
+    needsTakeover: bool
+    """true: the original may still be running, so this database writes neither to its mirrors' targets nor to its archives"""
+    position: NotRequired[int]
+    """position of the log.restored event with which this copy began; absent for an original"""
+    takenOverAt: NotRequired[str]
+    """when an operator last declared that this database replaces its original"""
+
+
 class CorrectRequest(TypedDict):
     contentType: NotRequired[str]
     """default: that of the dead letter; application/octet-stream if that is JSON and the new payload is not"""
@@ -2463,6 +2474,8 @@ class Status(TypedDict):
     """when that checkpoint was written"""
     configuration: NotRequired[Applied]
     """configuration that was applied last; absent if there was none"""
+    copy: NotRequired[Copy]
+    """which copy of the log this database is"""
     database: Database
     databaseUrl: NotRequired[str]
     """URL of the database for psql, without the password"""

@@ -31,7 +31,7 @@ func archiveCommand(c *cli) *cobra.Command {
 	to := cmd.Flags().String("to", "", "directory of the archive, or s3://bucket/prefix")
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
 	index := cmd.Flags().Bool("index", false, "only add the indexes that files of earlier releases lack; needs no broker")
-	takeover := cmd.Flags().Bool("takeover", false, "only let the broker's restored database write to the continuous archive of its original, which loses it")
+	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives")
 	cmd.RunE = c.remote(func(c *call) error {
 		if *takeover {
 			return c.takeOverArchive()
@@ -73,12 +73,12 @@ func archiveCommand(c *cli) *cobra.Command {
 
 func (c *call) takeOverArchive() error {
 	if slices.ContainsFunc([]string{"to", "format", "index"}, c.cmd.Flags().Changed) {
-		return wrongUsage(c.cmd, "--takeover takes no --to, --format or --index: it concerns the archive of leat serve --archive")
+		return wrongUsage(c.cmd, "--takeover takes no --to, --format or --index: it concerns the broker's database")
 	}
 	if err := c.broker.TakeOverArchive(c.ctx()); err != nil {
 		return err
 	}
-	return c.say(archive.Manifest{Files: []archive.File{}}, "this database now writes to its continuous archive; leat status shows the progress")
+	return c.say(archive.Manifest{Files: []archive.File{}}, "this database has replaced its original: its mirrors and archiving continue")
 }
 
 // archiveFormat returns the format of --format. "" means the format of the archive's last

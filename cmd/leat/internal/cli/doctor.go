@@ -36,6 +36,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  locks        a lock table that is half full, or too small for the log\n" +
 			"  streams      missing settings for logical replication\n" +
 			"  slots        abandoned or lagging replication slots\n" +
+			"  hosting      functions and views that the server refuses, and what is lost, for information\n" +
 			"  views        queue views that are lost, or differ from the log\n" +
 			"  queues       alerts about queues; dead letters and open circuits are only notices\n" +
 			"  readers      alerts about points, projections, relays, mirrors and schedules\n" +
@@ -43,6 +44,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  disk         low disk space\n" +
 			"  memory       a broker at 80% of its memory limit; with a superuser, PostgreSQL's sessions too\n" +
 			"  retention    what holds space in the log, for information\n" +
+			"  copy         a restored database that has not taken over from its original, for information\n" +
 			"  archive      a continuous archive that fails, lags or is damaged\n" +
 			"  evidence     whether checkpoints are signed; an unsigned log passes\n" +
 			"  replica      a read replica without hot_standby_feedback\n" +

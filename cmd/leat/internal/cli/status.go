@@ -80,6 +80,9 @@ func statusTable(t *table, s api.Status) {
 	if s.Restored != nil {
 		t.row("restored", fmt.Sprintf("noticed %s, at position %d: this database is another one than before", cellText(&s.Restored.At), s.Restored.Position))
 	}
+	if s.Copy != nil && s.Copy.NeedsTakeover {
+		t.row("copy", "the original's mirrors and archives wait for a takeover; if this database replaces it, run leat archive --takeover")
+	}
 	t.row("disk", s.Disk.String())
 	if s.Archive != nil {
 		t.row("archive", archiveText(s.Archive))
