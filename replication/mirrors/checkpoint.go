@@ -30,6 +30,10 @@ type state struct {
 	restored eventstore.Position // the last log.restored event
 	last     checkpoint
 	own      bool // the checkpoint is from the mirror's current declaration, not an earlier one
+
+	// On a copy of the database that has not taken over:
+	inherited bool // the original has declared the mirror, or has written to its target
+	unclaimed bool // the copy has not written to the target yet
 }
 
 // epochOfMirror selects the epoch of a mirror's source, which changes with each database restore. For a mirror of the
@@ -52,8 +56,11 @@ select m.start,
        coalesce(k.next, 0),
        k.ends,
        coalesce(k.lost, 0),
-       coalesce(k.declared_at = m.declared_at, false)
+       coalesce(k.declared_at = m.declared_at, false),
+       coalesce(least(m.declared_at, k.declared_at) <= waiting.copied_at, false),
+       waiting.copied_at is not null and k.target is null
 from leat.mirrors m
+left join leat.home waiting on waiting.needs_takeover
 left join leat.streams s on s.channel_id = m.channel_id
 left join leat.mirror_checkpoints k on k.target = m.target and k.channel_id is not distinct from m.channel_id
 where m.name = $1
@@ -61,7 +68,7 @@ where m.name = $1
 
 func (w *worker) load(ctx context.Context) (s state, err error) {
 	err = w.Pool.QueryRow(ctx, loadSQL, w.Name, w.DeclaredAt).Scan(&s.start, &s.next, &s.unused, &w.failure, &s.epoch, &s.retained,
-		&s.restored, &s.last.epoch, &s.last.first, &s.last.next, &s.last.ends, &s.last.lost, &s.own)
+		&s.restored, &s.last.epoch, &s.last.first, &s.last.next, &s.last.ends, &s.last.lost, &s.own, &s.inherited, &s.unclaimed)
 	if err != nil {
 		return s, fmt.Errorf("read the checkpoint: %w", err)
 	}

@@ -14,6 +14,9 @@
 // source with the target's end at that time. It reveals a target that has become shorter, and replaces a last message that
 // has expired. Nothing counts as copied without evidence: when in doubt, the worker copies again or stops.
 //
+// A restored copy of the database has the mirrors of its original. A target cannot show that the original has stopped,
+// because an idle writer looks the same. So until a takeover, a copy writes only to targets that it has begun itself.
+//
 // Reading order: mirrors.go, worker.go, checkpoint.go, resume.go, source.go, target.go, headers.go, nats.go, nats_tail.go,
-// kafka.go, kafka_login.go, kafka_tail.go, kafka_retention.go.
+// kafka.go, kafka_login.go, kafka_tail.go, kafka_settings.go.
 package mirrors

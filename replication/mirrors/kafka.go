@@ -1,6 +1,7 @@
 package mirrors
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ type kafkaTarget struct {
 	id       string // transactional id, and the consumer group whose offset stores the last message's id
 
 	retention time.Duration // the topic's retention; 0 if records do not expire
+	maxBytes  int32         // the topic's limit for a batch of records; 0 if unknown
 }
 
 // openKafka connects a transactional producer to the target topic. It uses version 1 of Kafka's transaction protocol,
@@ -31,28 +33,19 @@ func openKafka(ctx context.Context, t Address) (_ target, err error) {
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(int16(kmsg.TxnOffsetCommit), 4)
 	k.client, err = dialKafka(ctx, t,
-		kgo.MaxVersions(versions), kgo.DefaultProduceTopic(t.Name), kgo.TransactionalID(k.id), kgo.AllowAutoTopicCreation())
+		kgo.MaxVersions(versions), kgo.DefaultProduceTopic(t.Name), kgo.TransactionalID(k.id), kgo.AllowAutoTopicCreation(),
+		kgo.ProducerBatchMaxBytesFn(func(string) int32 { return cmp.Or(k.maxBytes, kafkaMaxRequest) })) // asked at the first write
 	if err != nil {
 		return nil, err
-	}
-	if err := k.prepare(ctx); err != nil {
-		k.close()
-		return nil, err
-	}
-	return k, nil
-}
-
-func (k *kafkaTarget) prepare(ctx context.Context) (err error) {
-	if _, _, err = k.client.ProducerID(ctx); err != nil { // fences earlier producers and ends their transactions
-		return fmt.Errorf("use the transactional id %s: %w", k.id, err)
 	}
 	if err = k.describe(ctx); err == nil {
-		k.retention, err = k.readRetention(ctx)
+		err = k.readSettings(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("describe the topic %s: %w", k.topic, err)
+		k.close()
+		return nil, fmt.Errorf("describe the topic %s: %w", k.topic, err)
 	}
-	return nil
+	return k, nil
 }
 
 func (k *kafkaTarget) close() { k.client.Close() }
@@ -87,6 +80,9 @@ func (k *kafkaTarget) committed(ctx context.Context) (string, error) {
 func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
 	if err := k.client.BeginTransaction(); err != nil {
 		return 0, err
+	}
+	if k.maxBytes == 0 { // keep batches within the usual limit, and let Kafka judge a single larger message
+		messages, _ = firstBatch(messages, kafkaUsualBytes)
 	}
 	records, now := make([]*kgo.Record, len(messages)), time.Now()
 	for i, m := range messages {

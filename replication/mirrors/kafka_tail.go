@@ -25,6 +25,9 @@ const (
 func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
 	ctx, cancel := context.WithTimeout(ctx, writeWithin)
 	defer cancel()
+	if _, _, err = k.client.ProducerID(ctx); err != nil { // fences earlier producers and ends their transactions
+		return found, fmt.Errorf("use the transactional id %s: %w", k.id, err)
+	}
 	committed, err := k.committed(ctx)
 	if err != nil {
 		return found, fmt.Errorf("read the offset of the group %s: %w", k.id, err)

@@ -198,3 +198,28 @@ func TestKafkaCreatesTopic(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "1", string(last.Value))
 }
+
+// The size limit is the topic's, also if the mirror may not read it.
+func TestKafkaSizeLimit(t *testing.T) {
+	t.Parallel()
+	_, address := newTopic(t, map[string]string{"max.message.bytes": "3000000"})
+	for _, known := range []bool{true, false} {
+		to, err := openKafka(t.Context(), address)
+		require.NoError(t, err)
+		defer to.close()
+		require.EqualValues(t, 3_000_000, to.(*kafkaTarget).maxBytes)
+		if !known {
+			to.(*kafkaTarget).maxBytes = 0
+		}
+		found, err := to.tail(t.Context())
+		require.NoError(t, err)
+		payload := make([]byte, 3_100_000)
+		_, _ = rand.Read(payload)
+		large := message{payload: payload[:2_000_000], time: time.Now()}
+		n, err := to.write(t.Context(), []message{large, large}, found.ends)
+		require.NoError(t, err)
+		require.Equal(t, map[bool]int{true: 2, false: 1}[known], n)
+		_, err = to.write(t.Context(), []message{{payload: payload, time: time.Now()}}, found.ends)
+		require.ErrorIs(t, err, kerr.MessageTooLarge)
+	}
+}

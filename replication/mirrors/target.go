@@ -36,7 +36,7 @@ func (m *message) size() int { return 200 + len(m.key) + len(m.published) + len(
 
 // target is a connection to another broker.
 type target interface {
-	// tail inspects the end of the target.
+	// tail inspects the end of the target. It may fence other writers.
 	tail(ctx context.Context) (tail, error)
 	// ends returns a cheap upper bound of the end offsets that tail would report.
 	ends(ctx context.Context) ([]int64, error)
@@ -79,7 +79,8 @@ func parsePosition(text string) (*eventstore.StreamPosition, error) {
 	return &position, nil
 }
 
-func (w *worker) openTarget(ctx context.Context) (target, tail, error) {
+// openTarget connects to the target and finds its end. With onlyBlank, it leaves alone a target that has ever had a message.
+func (w *worker) openTarget(ctx context.Context, onlyBlank bool) (target, tail, error) {
 	address, err := w.Resolve(w.Target)
 	if err != nil {
 		return nil, tail{}, err
@@ -94,7 +95,15 @@ func (w *worker) openTarget(ctx context.Context) (target, tail, error) {
 	if err != nil {
 		return nil, tail{}, err
 	}
-	found, err := to.tail(ctx)
+	var found tail
+	if onlyBlank {
+		if found.ends, err = to.ends(opening); err == nil && !found.blank() {
+			err = errNeedsTakeover
+		}
+	}
+	if err == nil {
+		found, err = to.tail(ctx)
+	}
 	if err != nil {
 		to.close()
 	}

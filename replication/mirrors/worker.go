@@ -25,6 +25,9 @@ const (
 // errReconnect ends an attempt that has not failed, but must find its resume position again.
 var errReconnect = errors.New("reconnect")
 
+var errNeedsTakeover = errors.New("this database is a copy, and its original may still write to the target: " +
+	"if it replaces the original, run leat archive --takeover")
+
 // worker runs one mirror.
 type worker struct {
 	*Runner
@@ -55,7 +58,10 @@ func (w *worker) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	to, found, err := w.openTarget(ctx)
+	if state.inherited {
+		return errNeedsTakeover
+	}
+	to, found, err := w.openTarget(ctx, state.unclaimed)
 	if err != nil {
 		return fmt.Errorf("connect to the target: %w", err)
 	}
@@ -106,15 +112,15 @@ func (w *worker) copy(ctx context.Context, from source, to target) error {
 
 // write sends one batch, and returns the remaining messages.
 func (w *worker) write(ctx context.Context, to target, messages []message) ([]message, error) {
+	if messages[0].position.Epoch != w.at.epoch { // the database was restored, and may now be a copy
+		return nil, errReconnect
+	}
 	ctx, cancel := context.WithTimeout(ctx, writeWithin)
 	defer cancel()
 	w.at.next = int64(messages[0].position.Offset)
-	count, size := 1, messages[0].size()
-	for ; count < min(len(messages), batchMessages) && size+messages[count].size() <= w.limit; count++ {
-		size += messages[count].size()
-	}
-	n, err := to.write(ctx, messages[:count], w.at.ends)
-	if rejectsBatch(err) && count > 1 {
+	batch, size := firstBatch(messages, w.limit)
+	n, err := to.write(ctx, batch, w.at.ends)
+	if rejectsBatch(err) && len(batch) > 1 {
 		w.limit = size / 2
 		return nil, errReconnect
 	}
@@ -123,6 +129,15 @@ func (w *worker) write(ctx context.Context, to target, messages []message) ([]me
 	}
 	w.at.next, w.limit = int64(messages[n-1].position.Offset)+1, min(w.limit+w.limit/64+1, batchBytes)
 	return messages[n:], nil
+}
+
+// firstBatch returns the first messages that fit into limit bytes, but at least one, and their size.
+func firstBatch(messages []message, limit int) (batch []message, size int) {
+	count, size := 1, messages[0].size()
+	for ; count < min(len(messages), batchMessages) && size+messages[count].size() <= limit; count++ {
+		size += messages[count].size()
+	}
+	return messages[:count], size
 }
 
 // probe detects that the target has lost its newest messages, even if there is nothing to write.

@@ -307,6 +307,41 @@ func TestKafkaTargetLosesMessages(t *testing.T) {
 	require.Equal(t, numbers(0, int(m.end)), m.records(kafka), "a new topic is refilled")
 }
 
+// A copy of the database writes only to targets that it has begun itself, until it takes over.
+func TestMirrorsOfACopy(t *testing.T) {
+	t.Parallel()
+	hosts := fakeKafka(t).ListenAddrs()
+	production, own := kafkaTopicAt(t, hosts, 1), kafkaTopicAt(t, hosts, 1)
+	m := newMirroring(t, production.url())
+	m.declare()
+	m.publish(1)
+	m.caughtUp()
+
+	m.sql(`update leat.home set cluster = 0; select leat_core.notice_restore(true)`)
+	m.publish(1)
+	m.fails("leat archive --takeover")
+	require.Contains(t, m.Leat("status"), "wait for a takeover")
+	require.Regexp(t, `mirror copy has stopped: .* Fix: leat archive --takeover`, command(t.Context(), "", "doctor", "--database-url", m.database).Out)
+	for _, forget := range []string{"select", "delete from leat.mirror_checkpoints"} { // an archive has no checkpoints
+		m.Leat("mirror", "stop", "copy")
+		m.sql(forget)
+		m.declare()
+		m.fails("leat archive --takeover")
+	}
+	require.Len(t, production.records(), 1)
+
+	m.target = own.url()
+	m.declare("--from", "earliest")
+	require.Equal(t, numbers(0, 2), m.records(own))
+
+	m.Leat("mirror", "stop", "copy")
+	m.target = production.url()
+	m.declare()
+	m.fails("leat archive --takeover")
+	m.Leat("archive", "--takeover")
+	require.Equal(t, numbers(0, 2), m.records(production))
+}
+
 func TestKafkaLimitsBatches(t *testing.T) {
 	t.Parallel()
 	kafka := fakeKafka(t)

@@ -13,21 +13,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// kafkaRetention is Kafka's default, which the mirror assumes if it may not read the topic's settings.
-const kafkaRetention = 7 * 24 * time.Hour
+// Kafka's defaults, which the mirror assumes if it may not read the topic's settings.
+const (
+	kafkaRetention  = 7 * 24 * time.Hour
+	kafkaUsualBytes = 1_000_000 // a little below max.message.bytes
+	kafkaMaxRequest = 100 << 20 // socket.request.max.bytes, and the client's limit
+)
 
-// readRetention returns the age at which Kafka deletes the topic's records, or 0 if it keeps them.
-func (k *kafkaTarget) readRetention(ctx context.Context) (time.Duration, error) {
+// kafkaMinBytes is the lowest limit for a batch that the client accepts.
+const kafkaMinBytes = 512
+
+// readSettings reads the topic's retention and its size limit.
+func (k *kafkaTarget) readSettings(ctx context.Context) error {
+	k.retention = kafkaRetention
 	request := kmsg.NewPtrDescribeConfigsRequest()
 	request.Resources = []kmsg.DescribeConfigsRequestResource{{
-		ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: k.topic, ConfigNames: []string{"retention.ms", "cleanup.policy"},
+		ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: k.topic, ConfigNames: []string{"retention.ms", "cleanup.policy", "max.message.bytes"},
 	}}
 	response, err := request.RequestWith(ctx, k.client)
 	if err != nil || len(response.Resources) != 1 {
-		return kafkaRetention, ctx.Err() // retries have failed, so assume that the server does not support this request
+		return ctx.Err() // retries have failed, so assume that the server does not support this request
 	}
 	if err := kerr.ErrorForCode(response.Resources[0].ErrorCode); kerr.IsRetriable(err) {
-		return 0, err
+		return err
 	}
 	settings := map[string]string{}
 	for _, c := range response.Resources[0].Configs {
@@ -35,14 +43,16 @@ func (k *kafkaTarget) readRetention(ctx context.Context) (time.Duration, error) 
 			settings[c.Name] = *c.Value
 		}
 	}
-	retention := kafkaRetention
+	if limit, err := strconv.ParseInt(settings["max.message.bytes"], 10, 32); err == nil {
+		k.maxBytes = min(max(int32(limit), kafkaMinBytes), kafkaMaxRequest)
+	}
 	if ms, err := strconv.ParseInt(settings["retention.ms"], 10, 64); err == nil {
-		retention = time.Duration(min(ms, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
+		k.retention = time.Duration(min(ms, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 	}
-	if retention < 0 || !strings.Contains(cmp.Or(settings["cleanup.policy"], "delete"), "delete") {
-		return 0, nil
+	if k.retention < 0 || !strings.Contains(cmp.Or(settings["cleanup.policy"], "delete"), "delete") {
+		k.retention = 0
 	}
-	return retention, nil
+	return nil
 }
 
 // stamp sets a record's timestamp to its publish time, but no further back than half the topic's retention. Kafka's
