@@ -16,7 +16,7 @@ type LogIdentity struct {
 const logIdentitySQL = `-- queries.LogIdentity
 select coalesce(leat.log_id(), ''),
        coalesce((select l.name from leat.log_identity l), ''),
-       exists (select from leat.archiver a where a.needs_takeover)`
+       exists (select from leat.home h where h.needs_takeover)`
 
 // LogIdentity returns the ID and the name of the log.
 func (q *Queries) LogIdentity(ctx context.Context) (l LogIdentity, err error) {
