@@ -28,14 +28,16 @@ type Reconciliation struct {
 	Repeated []ReconciledMessage `json:"repeated" nullable:"false" doc:"messages that have had more than one effect"`
 	Late     []ReconciledMessage `json:"late" nullable:"false" doc:"other messages whose first effect took longer than within"`
 
-	Messages  int64             `json:"messages" doc:"messages that were checked; each is in one of the three lists, or in one of the next six counts"`
+	Messages  int64             `json:"messages" doc:"messages that were checked; each is in one of the three lists, or in one of the other counts"`
 	Matched   int64             `json:"matched" doc:"they have had their effect"`
 	UnderWay  int64             `json:"underWay" doc:"no effect yet: the message, or one that it led to, is still in a queue or a stream"`
 	Dead      int64             `json:"dead" doc:"no effect: the message, or one that it led to, became a dead letter"`
 	Expired   int64             `json:"expired" doc:"no effect: it expired"`
 	Cancelled int64             `json:"cancelled" doc:"no effect: it was cancelled, purged, erased while it waited, or deleted with its channel"`
+	Recalled  int64             `json:"recalled,omitempty" doc:"a recall has run it again. Its last run is checked instead: as a message of its own or, if that is outside the period, under its id"`
+	Withdrawn int64             `json:"withdrawn,omitempty" doc:"it has had an effect, but that was cancelled or purged, or has expired"`
 	Undecided int64             `json:"undecided" doc:"it has stopped in a channel that the user may not read, has too many descendants, or is a copy whose headers have left the log"`
-	Apart     []ReconciledApart `json:"apart" nullable:"false" doc:"the last five counts, by the channel in which the messages have stopped"`
+	Apart     []ReconciledApart `json:"apart" nullable:"false" doc:"the counts from underWay on, by the channel in which the messages have stopped"`
 
 	From         domain.Position `json:"from" doc:"first position of the period"`
 	To           domain.Position `json:"to" doc:"last position of the period that is judged; less than from if there is none"`
@@ -58,7 +60,7 @@ type ReconciledMessage struct {
 
 // ReconciledApart counts the messages that are neither matched nor discrepancies, such as dead or expired ones.
 type ReconciledApart struct {
-	Reason   string `json:"reason" enum:"underWay,dead,expired,cancelled,undecided"`
+	Reason   string `json:"reason" enum:"underWay,dead,expired,cancelled,recalled,withdrawn,undecided"`
 	Channel  string `json:"channel,omitempty" doc:"where the messages, or those that they led to, have stopped; absent if they are undecided"`
 	Messages int64  `json:"messages"`
 }

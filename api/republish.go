@@ -1,6 +1,8 @@
 package api
 
 import (
+	"bytes"
+	"encoding/json"
 	"time"
 
 	"leat/eventstore/domain"
@@ -20,6 +22,24 @@ type RepublishRequest struct {
 	Rate       int             `json:"rate,omitempty" minimum:"0" maximum:"1000000" doc:"messages per second; default 0: no limit"`
 	DryRun     bool            `json:"dryRun,omitempty" doc:"whether to count the messages only, and publish nothing"`
 	Wait       Duration        `json:"wait,omitempty" doc:"how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session"`
+
+	AckedBy *string             `json:"ackedBy,omitempty" maxLength:"255" doc:"queues: only messages that this user or client has acked, where * is any text. Positions and times are then those of the acks, and so is the order"`
+	IDs     *[]domain.MessageID `json:"ids,omitempty" maxItems:"100000" doc:"only these messages of the source; an empty list selects none"`
+	Again   bool                `json:"again,omitempty" doc:"whether to mark the copies with the header leat-recall, so that inboxes process them once more"`
+	Limit   int                 `json:"limit,omitempty" minimum:"0" maximum:"100000" doc:"how many messages the preview of a dry run lists; default 1000"`
+}
+
+// RecallHeader marks the copies of a republish with Again. Its value is the id of that republish. The broker removes the
+// header from messages that clients publish.
+const RecallHeader = "leat-recall"
+
+// RecallOf returns the value of RecallHeader in a message's headers, or "" if the message is not a recalled copy.
+func RecallOf(headers json.RawMessage) (mark string) {
+	var all map[string]json.RawMessage
+	if bytes.Contains(headers, []byte(RecallHeader)) && json.Unmarshal(headers, &all) == nil {
+		_ = json.Unmarshal(all[RecallHeader], &mark) // anything but a string is no mark
+	}
+	return mark
 }
 
 // Republish describes a republish: its range of past messages, and its progress.
@@ -40,6 +60,31 @@ type Republish struct {
 	Finished   bool            `json:"finished" doc:"false: the republish still runs, or can be resumed"`
 	StartedAt  time.Time       `json:"startedAt"`
 	ChangedAt  time.Time       `json:"changedAt" doc:"when the republish last made progress"`
+
+	AckedBy string         `json:"ackedBy,omitempty"`
+	Again   bool           `json:"again,omitempty"`
+	Preview *RecallPreview `json:"preview,omitempty" doc:"only at the end of a dry run with ackedBy, ids or again"`
+}
+
+// RecallPreview shows which messages a recall would republish, and what they have caused.
+type RecallPreview struct {
+	Messages []RecalledMessage `json:"messages" nullable:"false" doc:"the first messages, up to limit"`
+	Effects  []ChannelEffects  `json:"effects" nullable:"false" doc:"the direct effects of all selected messages, by the channel to which they were published"`
+	Behind   bool              `json:"behind,omitempty" doc:"true: the newest effects are not counted, because the projection causes is far behind"`
+}
+
+// RecalledMessage is a message that a recall would republish.
+type RecalledMessage struct {
+	MessageID  domain.MessageID `json:"messageId"`
+	RoutingKey string           `json:"routingKey"`
+	AckedBy    string           `json:"ackedBy,omitempty" doc:"only if the request has ackedBy"`
+	AckedAt    *time.Time       `json:"ackedAt,omitempty" doc:"only if the request has ackedBy"`
+}
+
+// ChannelEffects counts the messages of one channel that name a selected message as their cause.
+type ChannelEffects struct {
+	Channel  string `json:"channel,omitempty" doc:"absent for the sum of the channels that the user may not read"`
+	Messages int64  `json:"messages" doc:"an effect that names several selected messages counts for each of them"`
 }
 
 // RepublishPage is a page of republishes.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -29,12 +30,30 @@ type RepublishRequest struct {
 	Pattern              eventstore.Pattern  // routing key pattern
 	Rate                 int                 // messages per second; 0: no limit
 
+	// AckedBy selects the messages of a queue that were acked by this user or client, where * is any text. Positions and
+	// times are then those of the acks.
+	AckedBy string
+	IDs     []eventstore.MessageID // up to 100,000 messages of the source; nil does not limit the range, and an empty list selects none
+	Again   bool                   // mark the copies with the header leat-recall, so that inboxes process them again
+
 	DryRun bool // count messages, and write nothing
+	// Selected gets each page of a dry run: the ids of all its messages, and a description of those that are among the first
+	// Describe messages of the dry run. An error ends the dry run. Default: none.
+	Selected func(ids []eventstore.MessageID, described []SelectedMessage) error
+	Describe int
 	// Wait is how long to wait for open transactions that may still publish into the range
 	// of a queue. After that the error is Busy, and names the session. Default: 5 seconds.
 	Wait time.Duration
 	// Progress gets the state at the start and after each transaction. Default: none.
 	Progress func(eventstore.Republish)
+}
+
+// SelectedMessage is a message that a dry run would republish.
+type SelectedMessage struct {
+	ID         eventstore.MessageID
+	RoutingKey string
+	AckedBy    string     // only if the request has AckedBy
+	AckedAt    *time.Time // likewise
 }
 
 // ResumeRequest continues a republish that has not finished.
@@ -61,21 +80,31 @@ func (r *republish) columns() []any { return append(r.Columns(), &r.run, &r.ends
 
 const planRepublishSQL = `-- commands.planRepublish
 select ` + republishColumns + `
-from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, '')) r`
+from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, ''), nullif($12, ''), $13, $14) r`
 
 const startRepublishSQL = `-- commands.startRepublish
 select ` + republishColumns + `
-from leat_core.begin_republish($1::text::leat.republishes, nullif($2, '')) r`
+from leat_core.begin_republish($1::text::leat.republishes, nullif($2, ''), $3) r`
 
 const resumeRepublishSQL = `-- commands.resumeRepublish
-select ` + republishColumns + `
+select ` + republishColumns + `,
+       (select leat_core.cause_ids(e.data -> 'ids') from leat_core.event(o.id) e)
 from leat.republishes o
 cross join lateral leat_core.begin_republish(o, nullif($2, '')) r
 where o.id = $1`
 
 const republishSQL = `-- commands.republish
-select ` + republishColumns + `
-from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4) r`
+select ` + republishColumns + `,
+       p.selected,
+       p.described
+from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7) p
+cross join lateral unnest(array[p.r]) r`
+
+const supersededSQL = `-- commands.superseded
+select leat_core.superseded($1::text::leat.republishes, $2)`
+
+// maxRepublishIDs is the maximum length of RepublishRequest.IDs. They are stored in one event.
+const maxRepublishIDs = 100_000
 
 // maxSettleWait is the maximum of RepublishRequest.Wait.
 const maxSettleWait = time.Hour
@@ -90,7 +119,8 @@ const (
 // Republish publishes again the messages that a channel had in a range of the past. The new
 // messages have the payloads, origins, headers, keys and priorities of the old ones, but
 // not their times. They come in the old order, and follow the links of the target. Nothing
-// detects duplicates: a range that is published twice is in the target twice.
+// detects duplicates: a range that is published twice is in the target twice. But with Again, of several selected copies
+// of one origin only the last is published. With AckedBy, the order is that of the acks.
 //
 // Republish works page by page. The transaction of a page also stores where the next page
 // begins. So a republish can be resumed after any failure, and no message is lost or repeated.
@@ -105,17 +135,19 @@ func (b Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore
 	if err := req.check(); err != nil {
 		return eventstore.Republish{}, err
 	}
-	r := republisher{b: b, actor: req.Actor, progress: req.Progress}
-	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(), r.republish.columns()...)
+	r := republisher{b: b, actor: req.Actor, progress: req.Progress, ids: slices.Clone(req.IDs)}
+	slices.Sort(r.ids)
+	r.ids = slices.Compact(r.ids)
+	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(r.ids), r.republish.columns()...)
 	if err == nil {
 		err = r.settle(ctx, req.Until, cmp.Or(req.Wait, eventstore.SettlePatience))
 	}
 	switch {
 	case err != nil:
 	case req.DryRun:
-		err = r.count(ctx)
+		err = r.count(ctx, &req)
 	default:
-		err = stmt.QueryRow(ctx, b.env.Pool, startRepublishSQL, []any{r.republish.state, r.actor}, r.republish.columns()...)
+		err = stmt.QueryRow(ctx, b.env.Pool, startRepublishSQL, []any{r.republish.state, r.actor, r.ids}, r.republish.columns()...)
 		if err == nil {
 			err = r.run(ctx)
 		}
@@ -137,7 +169,7 @@ func (b Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventst
 		return eventstore.Republish{}, err
 	}
 	r := republisher{b: b, actor: req.Actor, progress: req.Progress}
-	err = stmt.QueryRow(ctx, b.env.Pool, resumeRepublishSQL, []any{req.ID, req.Actor}, r.republish.columns()...)
+	err = stmt.QueryRow(ctx, b.env.Pool, resumeRepublishSQL, []any{req.ID, req.Actor}, append(r.republish.columns(), &r.ids)...)
 	if err != nil {
 		return eventstore.Republish{}, orNotFound(err, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", req.ID))
 	}
@@ -150,6 +182,13 @@ func (req *RepublishRequest) check() error {
 	f.Name("source", req.Source)
 	f.Name("target", req.Target)
 	f.Text(-1, "actor", req.Actor, check.MaxLabel)
+	f.Text(-1, "ackedBy", req.AckedBy, check.MaxLabel)
+	if len(req.IDs) > maxRepublishIDs {
+		f.Invalid(-1, "ids", "must be at most %d ids: republish the others afterwards", maxRepublishIDs)
+	}
+	if req.IDs != nil && (req.FromOffset != nil || req.ToOffset != nil) {
+		f.Invalid(-1, "ids", "cannot be combined with offsets")
+	}
 	for field, n := range map[string]int64{"from": int64(req.From), "to": int64(req.To), "rate": int64(req.Rate)} {
 		if n < 0 {
 			f.Invalid(-1, field, "must not be negative")
@@ -179,13 +218,14 @@ func (req *RepublishRequest) check() error {
 }
 
 // args are the parameters of planRepublishSQL.
-func (req *RepublishRequest) args() []any {
+func (req *RepublishRequest) args(ids []eventstore.MessageID) []any {
 	pattern := pgtype.Text{String: req.Pattern.String(), Valid: !req.Pattern.IsZero()}
 	return []any{
 		req.Source, req.Target,
 		pgtype.Int8{Int64: int64(req.From), Valid: req.From != 0},
 		pgtype.Int8{Int64: int64(req.To), Valid: req.To != 0},
 		req.FromOffset, req.ToOffset, stmt.Time(req.Since), stmt.Time(req.Until), pattern, req.Rate, req.Actor,
+		req.AckedBy, ids, req.Again,
 	}
 }
 
@@ -196,6 +236,15 @@ type republisher struct {
 	actor     string
 	progress  func(eventstore.Republish)
 	republish republish
+	ids       []eventstore.MessageID // the ids that select the messages, in ascending order
+	skipped   []eventstore.MessageID // selected messages of which a later copy is selected too
+}
+
+func (r *republisher) findSuperseded(ctx context.Context) error {
+	if !r.republish.Again || r.republish.Finished {
+		return nil
+	}
+	return stmt.QueryRow(ctx, r.b.env.Pool, supersededSQL, []any{r.republish.state, r.ids}, &r.skipped)
 }
 
 func (r *republisher) report() {
@@ -219,12 +268,25 @@ func (r *republisher) settle(ctx context.Context, until time.Time, timeout time.
 }
 
 // count performs a dry run: it counts the selected messages page by page, without publishing them.
-func (r *republisher) count(ctx context.Context) error {
+func (r *republisher) count(ctx context.Context, req *RepublishRequest) error {
+	if err := r.findSuperseded(ctx); err != nil {
+		return err
+	}
 	for r.report(); !r.republish.Finished; r.report() {
 		if err := r.pause(ctx, 0); err != nil {
 			return err
 		}
-		if err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL, []any{r.republish.state, r.actor, republishPage, nil}, r.republish.columns()...); err != nil {
+		var (
+			selected  []eventstore.MessageID
+			described []SelectedMessage
+		)
+		listing := pgtype.Int4{Int32: int32(min(req.Describe, republishPage)), Valid: req.Selected != nil}
+		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL, []any{r.republish.state, r.actor, republishPage, nil, r.ids, r.skipped, listing},
+			append(r.republish.columns(), &selected, &described)...)
+		if req.Describe -= len(described); err == nil && len(selected) > 0 {
+			err = req.Selected(selected, described)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -233,6 +295,9 @@ func (r *republisher) count(ctx context.Context) error {
 
 // run publishes the remaining pages.
 func (r *republisher) run(ctx context.Context) error {
+	if err := r.findSuperseded(ctx); err != nil {
+		return err
+	}
 	size, began, before := r.pageSize(), time.Now(), r.republish.passed()
 	for r.report(); !r.republish.Finished; r.report() {
 		if err := r.pause(ctx, 0); err != nil {
@@ -269,7 +334,7 @@ func (r *republisher) page(ctx context.Context, size int) error {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		next := r.republish
 		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL,
-			[]any{r.republish.state, r.actor, size, publish.StreamLockTimeout.Milliseconds()}, next.columns()...)
+			[]any{r.republish.state, r.actor, size, publish.StreamLockTimeout.Milliseconds(), r.ids, r.skipped, nil}, append(next.columns(), nil, nil)...)
 		if err == nil {
 			r.republish = next
 			return nil

@@ -5,7 +5,7 @@
 -- Plans a republish without starting it, and returns the plan with id 0. source names a channel, or a deleted one if no
 -- current channel has that name. Null bounds do not limit the range. The range ends no later than the last event
 -- visible now, so that a republish never reads its own copies. Open transactions may still add events within the range,
--- so the caller must wait for them before starting.
+-- so the caller must wait for them before starting. The last three parameters make it a recall; ids must be ascending.
 create function leat_core.plan_republish(
     source        text,
     target        text,
@@ -17,7 +17,10 @@ create function leat_core.plan_republish(
     until         timestamptz,
     pattern       text,
     rate          integer,
-    actor         text
+    actor         text,
+    acked_by      text default null,
+    ids           bigint[] default null,
+    again         boolean default false
 ) returns leat.republishes
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -25,6 +28,7 @@ declare
     plan    leat.republishes;
     drawn   bigint := (select s.last_value from leat.position_seq s);
     ends    bigint;
+    unknown bigint;
 begin
     select c.* into channel
     from leat.channels c
@@ -36,6 +40,11 @@ begin
     elsif channel.kind <> 'stream' and num_nonnulls(from_offset, to_offset) > 0 then
         raise exception 'is for streams, which % is not', to_json(source)
             using errcode = 'LE003', column = case when from_offset is null then 'toOffset' else 'fromOffset' end;
+    elsif channel.kind <> 'queue' and acked_by is not null then
+        raise exception 'is for queues, which % is not: %', to_json(source), case channel.kind
+                when 'stream' then 'to process a stream again, reset the replication point'
+                else 'name the queue that the consumer reads' end
+            using errcode = 'LE003', column = 'ackedBy';
     elsif from_position > drawn + 1 then
         raise exception 'The log has not come so far: its last position is %.', drawn using errcode = 'LE052', column = 'from';
     elsif since > clock_timestamp() then
@@ -43,9 +52,20 @@ begin
     end if;
     plan := row(0, channel.id, (leat_core.live_channel(target, 'target')).id, coalesce(from_position, (select b.first_position from leat.log_begin b), 1),
         least(to_position, (select e.position from leat_core.events_before(null, 1) e)), since, until, pattern, rate, actor,
-        clock_timestamp(), 1, channel.kind = 'stream', 0, 0, 0, 0,
-        0, 0, 0, 0, 0, 0, clock_timestamp(), false);
-    if plan.by_offset then
+        clock_timestamp(), 1, channel.kind = 'stream' and ids is null, 0, 0, 0, 0,
+        0, 0, 0, 0, 0, 0, clock_timestamp(), false, acked_by, cardinality(ids), nullif(again, false));
+    if ids <> '{}' then
+        unknown := (select unnest(ids) except select a.id from leat_core.arrivals(channel.id, ids[:width_bucket(drawn, ids)]) a order by 1 limit 1);
+        if unknown < (select b.first_position from leat.log_begin b) then
+            raise exception 'Message % has left the log.', unknown using errcode = 'LE053', detail = (select b.first_position from leat.log_begin b);
+        elsif unknown is not null then
+            raise exception 'has %, which is not a message of %', unknown, to_json(source) using errcode = 'LE003', column = 'ids';
+        end if;
+    end if;
+    if ids is not null and acked_by is null then
+        plan.next := coalesce(ids[1], 1);
+        plan.last := coalesce(ids[cardinality(ids)], 0);
+    elsif plan.by_offset then
         ends := coalesce((select e.stream_offset + coalesce(cardinality(e.message_ids), 1) from leat_core.last_events(null, array[channel.id]) e), 0);
         if from_offset > ends then
             raise exception 'Stream % ends before offset %; % is ahead.', to_json(source), ends, from_offset
@@ -65,18 +85,18 @@ begin
         plan.last := coalesce(leat_core.position_at(until + interval '1 minute', plan.next, plan.to_position + 1) - 1, plan.to_position);
     end if;
     plan.first := plan.next;
-    perform from leat_core.republished(plan, plan.next, 1); -- fails if a part of the range has left the log
+    perform from leat_core.republished(plan, plan.next, 1, ids); -- fails if a part of the range has left the log
     return plan;
 end
 $$;
 
 -- Starts or resumes a republish. A new one (id 0) is stored and gets its id. An existing one is taken over, so whoever
 -- was running it gets an error on their next page of messages. A finished republish is left unchanged.
-create function leat_core.begin_republish(r leat.republishes, actor text) returns leat.republishes
+create function leat_core.begin_republish(r leat.republishes, actor text, ids bigint[] default null) returns leat.republishes
 language plpgsql set search_path = '' as $$
 begin
     if r.id = 0 then
-        r.id := leat_core.append('republish.started', r.target_id, actor, null, jsonb_strip_nulls(to_jsonb(r)) - 'id');
+        r.id := leat_core.append('republish.started', r.target_id, actor, null, jsonb_strip_nulls(to_jsonb(r) || jsonb_build_object('ids', ids)) - 'id');
         insert into leat.republishes select r.*;
         return r;
     end if;
@@ -95,8 +115,18 @@ $$;
 -- the republish with its new progress. If another transaction has locked one of the page's routing keys or streams,
 -- nothing is published and the error is busy; a smaller page may then succeed. timeout_ms is how long to wait for a
 -- stream. If it is null, this is a dry run that only counts the messages.
-create function leat_core.republish(r leat.republishes, actor text, size integer, timeout_ms integer) returns leat.republishes
-language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+create function leat_core.republish(
+    inout r    leat.republishes,
+    actor      text,
+    size       integer,
+    timeout_ms integer,
+    ids        bigint[] default null, -- those of leat_core.plan_republish
+    skipped    bigint[] default null, -- the result of leat_core.superseded
+    listing    integer default null,  -- for the dry run of a recall: how many messages to describe
+    out selected  bigint[],           -- with listing: the ids of the page's messages
+    out described jsonb
+)
+language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 declare
     stored leat.republishes;
     upto   bigint;
@@ -105,6 +135,7 @@ declare
     places integer[]; -- index of each message in the page, repeated for each channel that it reaches
     dead   bigint := 0;
     busy   boolean;
+    mark   jsonb := case when r.again then jsonb_build_object('leat-recall', r.id::text) else '{}' end;
 begin
     if timeout_ms is not null then
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1);
@@ -114,30 +145,40 @@ begin
         elsif stored.run <> r.run then
             raise exception 'Republish % was resumed by somebody else, and goes on there.', r.id using errcode = 'LE051';
         elsif stored.finished then
-            return stored;
+            r := stored;
+            return;
         end if;
         r := stored;
     end if;
     upto := least(r.next + case when r.by_offset then greatest(size, 1000) else 100000 end - 1, r.last);
-    if not r.by_offset then -- measure the page from its first event, because a restore leaves a large gap in the positions
+    if r.listed is not null and r.acked_by is null then
+        upto := r.last;
+    elsif not r.by_offset then -- measure the page from its first event, because a restore leaves a large gap in the positions
         upto := least((select e.position from leat_core.next_event(r.next) e) + 99999, r.last);
     end if;
     select c.* into entry from leat.channels c where c.id = r.target_id;
     if entry.deleted_at is not null then
         raise exception 'The channel % that was republished into has been deleted.', to_json(entry.name) using errcode = 'LE002', column = 'target';
     end if;
-    select count(*) as many, (array_agg(m.place order by m.turn desc))[1] as place, (array_agg(m.id order by m.turn desc))[1] as id,
+    select count(*) as many, count(*) filter (where m.wanted and m.bytes is null) as gone,
+        (array_agg(m.place order by m.turn desc))[1] as place, (array_agg(m.id order by m.turn desc))[1] as id,
         coalesce(array_agg(row(m.n, 1, entry.id, entry.mode, null, null, r.source_id, m.id, m.origin, null, null, m.priority, m.key,
-            null, null, r.actor, m.headers)::leat.arrival order by m.n) filter (where m.bytes is not null), '{}') as messages,
-        array_agg(m.bytes order by m.n) filter (where m.bytes is not null) as sizes
+            null, null, r.actor, nullif(coalesce(m.headers - 'leat-recall' || mark, mark), '{}'))::leat.arrival order by m.n)
+            filter (where m.bytes is not null), '{}') as messages,
+        array_agg(m.bytes order by m.n) filter (where m.bytes is not null) as sizes,
+        array_agg(m.id) filter (where m.bytes is not null and listing is not null) as selected,
+        jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at) order by m.n)
+            filter (where m.bytes is not null and m.n <= listing) as described
     into page
     from (
         with listed as materialized (
-            select * from leat_core.republished(r, upto, size) with ordinality m (place, id, origin, key, headers, priority, turn)
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.ordinality as turn,
+                m.wanted and skipped[width_bucket(m.id, skipped)] is distinct from m.id as wanted
+            from leat_core.republished(r, upto, size, ids) with ordinality m
         )
         select m.*, octet_length(o.payload) as bytes, row_number() over (partition by o.payload is null order by m.turn) as n -- bytes is null for an erased message
         from listed m
-        full join leat_core.contents_at(array(select l.origin from listed l)) with ordinality o on o.ordinality = m.turn -- a full join prevents a nested loop plan
+        full join leat_core.contents_at(array(select case when l.wanted then l.origin end from listed l)) with ordinality o on o.ordinality = m.turn -- a full join prevents a nested loop plan
     ) m;
     if timeout_ms is null then
         places := array(
@@ -160,10 +201,10 @@ begin
     from (select distinct n from unnest(places) n) p (n);
     r.copies := r.copies + cardinality(places);
     r.dead := r.dead + dead;
-    r.gone := r.gone + page.many - cardinality(page.messages);
+    r.gone := r.gone + page.gone;
     r.next := coalesce(page.place, r.next);
     r.after_id := coalesce(page.id, r.after_id);
-    if page.many < size or not exists (select from leat_core.republished(r, upto, 1)) then
+    if page.many < size or not exists (select from leat_core.republished(r, upto, 1, ids)) then
         r.next := upto + 1;
         r.after_id := 0;
     end if;
@@ -177,15 +218,16 @@ begin
             dead = r.dead, unroutable = r.unroutable, gone = r.gone, changed_at = r.changed_at, finished = r.finished
         where x.id = r.id;
     end if;
-    return r;
+    selected := page.selected;
+    described := page.described;
 end
 $$;
 
 -- Returns the next messages to republish, in order. The parameter most limits their number, and the parameter upto is
 -- where the search stops. upto and the result column place are stream offsets if the republish reads by offset, and log
--- positions otherwise.
-create function leat_core.republished(r leat.republishes, upto bigint, most integer)
-returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint)
+-- positions otherwise. A row that is not wanted only advances the search.
+create function leat_core.republished(r leat.republishes, upto bigint, most integer, ids bigint[])
+returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, wanted boolean)
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
@@ -211,9 +253,11 @@ begin
         raise exception 'Positions % to % have left the log.', gap.low, gap.high using errcode = 'LE053', detail = gap.high + 1;
     end if;
 
-    if r.by_offset then
+    if r.acked_by is not null or r.listed is not null then
+        return query select * from leat_core.recalled(r, upto, most, ids);
+    elsif r.by_offset then
         return query
-        select m.stream_offset, m.message_id, m.origin_id, m.routing_key, m.headers, null::smallint
+        select m.stream_offset, m.message_id, m.origin_id, m.routing_key, m.headers, null::smallint, null::text, null::timestamptz, true
         from leat_core.stream_messages(r.source_id, r.next, (upto - r.next + 1)::integer) m
         where (m.stream_offset > r.next or m.message_id > r.after_id)
           and (regex is null or coalesce('.' || nullif(m.routing_key, ''), '') ~ regex)
@@ -221,7 +265,7 @@ begin
         limit most;
     else
         return query
-        select e.position, m.id, m.origin, m.key, m.headers, e.priority
+        select e.position, m.id, m.origin, m.key, m.headers, e.priority, null::text, null::timestamptz, true
         from leat.events e
         cross join lateral (
             select e.position as id, e.position as origin, e.routing_key as key, null::jsonb as headers

@@ -300,7 +300,7 @@ func (b broker) steps(source, target string, size int) {
 	t := b.t.(*testing.T)
 	id := texts(t, b.pool, `select r.id::text from leat_core.begin_republish(leat_core.plan_republish($1, $2, null, null, null, null, null, null, null, 0, 'test'), 'test') r`, source, target)[0]
 	for finished := "false"; finished != "true"; {
-		finished = texts(t, b.pool, `select r.finished::text from leat.republishes o cross join lateral leat_core.republish(o, 'test', $2, 0) r where o.id = $1::bigint`, id, size)[0]
+		finished = texts(t, b.pool, `select (r.r).finished::text from leat.republishes o cross join lateral leat_core.republish(o, 'test', $2, 0) r where o.id = $1::bigint`, id, size)[0]
 	}
 }
 

@@ -34,8 +34,17 @@ func IsName(s string) bool {
 }
 
 // IsActor reports whether an event's actor is the client, or the user, with this name. Clients of a user
-// are written as user/client.
+// are written as user/client. In a name, * stands for any text, and such a pattern also selects a client of any user.
 func IsActor(actor, name string) bool {
-	rest, found := strings.CutPrefix(actor, name)
-	return found && (rest == "" || rest[0] == '/')
+	if !strings.Contains(name, "*") {
+		rest, found := strings.CutPrefix(actor, name)
+		return found && (rest == "" || rest[0] == '/')
+	}
+	rest, found := "/"+actor+"/", actor != ""
+	for part := range strings.SplitSeq("/"+name+"/", "*") {
+		if found {
+			_, rest, found = strings.Cut(rest, part)
+		}
+	}
+	return found
 }

@@ -19,6 +19,8 @@ type Republish struct {
 	Finished   bool
 	StartedAt  time.Time
 	ChangedAt  time.Time // time of the last page or resume
+	AckedBy    string    // name or pattern of the consumers whose acks select the messages; "" if none
+	Again      bool      // the copies are marked, so that inboxes process them again
 }
 
 // RepublishColumns is the SQL select list for a row of leat.republishes, aliased as r. Scan it into Republish.Columns.
@@ -40,12 +42,14 @@ const RepublishColumns = `r.id,
        end,
        r.finished,
        r.started_at,
-       r.changed_at`
+       r.changed_at,
+       coalesce(r.acked_by, ''),
+       r.again is true`
 
 // Columns returns the scan destinations for a row selected with RepublishColumns.
 func (r *Republish) Columns() []any {
 	return []any{
 		&r.ID, &r.Source, &r.Target, &r.From, &r.To, &r.Rate, &r.Messages, &r.Bytes, &r.Copies, &r.Dead, &r.Unroutable, &r.Gone,
-		&r.Done, &r.Finished, &r.StartedAt, &r.ChangedAt,
+		&r.Done, &r.Finished, &r.StartedAt, &r.ChangedAt, &r.AckedBy, &r.Again,
 	}
 }

@@ -67,7 +67,7 @@ func (m *model) republish(t *rapid.T) {
 		if rapid.Bool().Draw(t, "resume") {
 			m.exec(t, `select leat_core.begin_republish(r, 'test') from leat.republishes r where r.id = $1`, id)
 		}
-		err := m.pool.QueryRow(ctx, `select r.finished from leat.republishes o cross join lateral leat_core.republish(o, 'test', $2, 0) r where o.id = $1`, id, size).Scan(&finished)
+		err := m.pool.QueryRow(ctx, `select (r.r).finished from leat.republishes o cross join lateral leat_core.republish(o, 'test', $2, 0) r where o.id = $1`, id, size).Scan(&finished)
 		require.NoError(t, err)
 	}
 	var begin int64 // where the log begins

@@ -97,9 +97,9 @@ begin
     where m.channel_id is null
     union all
     -- A republish needs the events that it has not read yet, and the payloads of their messages.
-    -- After a day without progress, a republish keeps nothing in the log.
+    -- A recall by acks or ids may need messages of any age. After a day without progress, a republish keeps nothing in the log.
     select 'republish', c.name, min(least(
-        case when not r.by_offset then r.next end,
+        case when num_nonnulls(r.acked_by, r.listed) > 0 then coalesce((select b.first_position from leat.log_begin b), 1) when not r.by_offset then r.next end,
         (
             select min(w.pin)
             from leat_core.walk($q$

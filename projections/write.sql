@@ -82,6 +82,15 @@ declare
     now_        timestamptz;
     done        text;
 begin
+    -- Only a recall may mark a message, so drop the mark from headers that a consumer has forwarded.
+    if headers is not null and cause is null then
+        for n in 1 .. size loop
+            if headers[n] ? 'leat-recall' then
+                headers[n] := nullif(headers[n] - 'leat-recall', '{}');
+            end if;
+        end loop;
+    end if;
+
     -- 1. Find the channel. The lock keeps it, and every channel that its links reach, from being deleted.
     -- The next statement sees any deletion that the lock has waited for.
     if not (case

@@ -292,7 +292,9 @@ begin
     from (select a, array_positions(routed_positions, routed[a]) as own from (select generate_subscripts(routed, 1) as a) s) r
     union all
     select positions[p.ordinality], now_, 'message.copied', p.channel_id, p.actor, p.ids,
-        leat_core.copied_data(routed_positions[p.ordinality], p.parents, p.routing_key, p.keys) || coalesce(key_versions[p.ordinality], '{}'),
+        leat_core.copied_data(routed_positions[p.ordinality], p.parents, p.routing_key, p.keys) || coalesce(key_versions[p.ordinality], '{}')
+            -- An erasure removes the headers, but a reconciliation still has to know the recall.
+            || case when cause = 'republish' and p.headers ? 'leat-recall' then jsonb_build_object('recall', (p.headers ->> 'leat-recall')::bigint) else '{}' end,
         p.first_offset, p.routing_key, p.priority, p.due_at, p.expires_at, p.headers, p.origins
     from unnest(copies) with ordinality p;
 end

@@ -90,6 +90,7 @@ type arrivalData struct {
 	DedupID  *string                `json:"dedupId"`
 	Cause    string                 `json:"cause"`
 	To       []eventstore.Position  `json:"to"`
+	Recall   eventstore.Position    `json:"recall"`
 }
 
 func arrivalDataOf(e *Event) (d arrivalData) {

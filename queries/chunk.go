@@ -79,7 +79,7 @@ const choiceSQL = `
       and ($3::timestamptz is null or e.at >= $3)
       and ($4::timestamptz is null or e.at < $4)
       and ($6::text[] is null or e.kind = any ($6::text[]::leat.event_kind[]))
-      and ($7::text is null or e.actor = $7 or starts_with(e.actor, $7 || '/'))
+      and ($7::text is null or leat_core.is_actor(e.actor, $7))
       and ($8::text is null or e.routing_key = $8)`
 
 const namedSQL = `

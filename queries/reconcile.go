@@ -63,7 +63,7 @@ type ReconciledMessage struct {
 // ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
 // they or their descendants stopped.
 type ReconciledApart struct {
-	Reason   string // underWay, dead, expired, cancelled or undecided
+	Reason   string // underWay, dead, expired, cancelled, recalled, withdrawn or undecided
 	Channel  string // "" if the reason is undecided
 	Messages int64
 }
@@ -258,7 +258,7 @@ func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (ju
 			continue
 		}
 		for i := range batch {
-			r.judge(&batch[i], &w.sources[i])
+			r.judge(&batch[i], &w.sources[i], w.lastRun(&w.sources[i]))
 		}
 		judged += len(batch)
 		if p := &r.page; r.work >= reconcileWork || len(p.Missing)+len(p.Repeated)+len(p.Late) >= reconcileDifferences {
@@ -268,8 +268,10 @@ func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (ju
 	return judged, nil
 }
 
-// judge classifies a message whose descendants are known, and adds it to the page.
-func (r *reconciler) judge(m *arrival, n *effectNode) {
+// judge classifies a message whose descendants are known, and adds it to the page. A recalled message is counted apart,
+// and its last run is checked as a message of its own. If that run is outside the period, its discrepancies are
+// reported for the recalled message.
+func (r *reconciler) judge(m *arrival, n *effectNode, last lastRun) {
 	p := &r.page
 	p.Messages++
 	tooLong := func(end int64) bool { return r.Within != nil && end-m.at > r.Within.Microseconds() }
@@ -277,10 +279,16 @@ func (r *reconciler) judge(m *arrival, n *effectNode) {
 	switch {
 	case m.unknown:
 		r.countApart(excuse{rank: undecided})
+	case n.superseded && (last.checked && last.id > n.id || !n.recalled):
+		r.countApart(excuse{recalled, r.Source})
 	case len(n.effects) > 1 && !r.AtLeastOne:
 		p.Repeated = append(p.Repeated, differenceOf(m, n))
 	case n.cut && (len(n.effects) == 0 || !r.AtLeastOne):
 		r.countApart(excuse{rank: undecided})
+	case (n.lapsed || len(n.effects) > 0) && !slices.ContainsFunc(n.effects, func(e effectOf) bool { return !e.withdrawn }):
+		r.countApart(excuse{withdrawn, r.Target})
+	case len(n.effects) > 0 && n.superseded:
+		r.countApart(excuse{recalled, r.Source})
 	case len(n.effects) > 0 && tooLong(n.effects[0].at):
 		p.Late = append(p.Late, differenceOf(m, n))
 	case len(n.effects) > 0:

@@ -75,14 +75,15 @@ func (a *archivedEffectLog) causes(_ context.Context, ids []eventstore.MessageID
 	return claims, err
 }
 
-func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error {
+func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	ids := make([]eventstore.MessageID, len(nodes))
 	for i, n := range nodes {
 		ids[i] = n.id
 	}
 	var last eventstore.Position // for deduplication: the archive returns an event once per message in it
 	return a.archive.Naming(ids, a.high, func(_ eventstore.MessageID, e *wire.Event) bool {
-		if e.Position != last && e.Channel == c.name && changeStates[eventstore.Kind(e.Kind)] != "" {
+		kind := eventstore.Kind(e.Kind)
+		if e.Position != last && e.Channel == c.name && (changeStates[kind] != "" || deliveries && kind == eventstore.MessageDelivered) {
 			visit(fromWire(e))
 		}
 		last = e.Position

@@ -20,14 +20,14 @@ select e.position,
        case when e.kind <> 'message.dead_lettered' then e.data end,
        null::bigint[]`
 
-// isChangeSQL selects a channel's events whose kinds are listed in changeStates.
+// isChangeSQL selects a channel's events whose kinds are listed in changeStates and, if $4 is true, its deliveries.
 // kinds: leaves + message.dead_lettered + message.recovered + message.routed
 const isChangeSQL = `
       and (e.position between $1 and $2 or e.position < 0)
       and e.channel_id = $3
       and e.message_ids is not null
-      and e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.expired', 'message.dead_lettered',
-          'message.recovered', 'message.redriven', 'message.routed')`
+      and ($4 and e.kind = 'message.delivered' or e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.expired', 'message.dead_lettered',
+          'message.recovered', 'message.redriven', 'message.routed'))`
 
 // nearChangesSQL reads the events that change message states within the given position ranges, using the index
 // events_batches. Single-message acks are common, and sending a row costs more than finding it, so they are combined
@@ -35,7 +35,7 @@ const isChangeSQL = `
 const nearChangesSQL = `-- queries.nearChanges
 with changes as materialized (
     select e.*, e.kind = 'message.acked' and cardinality(e.message_ids) = 1 as lone
-    from unnest($4::bigint[], $5::bigint[]) r (low, high)
+    from unnest($5::bigint[], $6::bigint[]) r (low, high)
     cross join lateral (
         select e.position, e.kind, e.message_ids, e.message_ranges, e.data
         from leat.events e
@@ -50,8 +50,8 @@ select 0, 'message.acked', array_agg(e.message_ids[1]), null, null, array_agg(e.
 from changes e
 where e.lone`
 
-// lateChangesSQL uses the index events_late to find events of the messages with IDs $4 to $5 that occurred long after
-// their publish. If all those messages are finished ($6 is false), only a republish can still affect them, so the
+// lateChangesSQL uses the index events_late to find events of the messages with IDs $5 to $6 that occurred long after
+// their publish. If all those messages are finished ($7 is false), only a republish can still affect them, so the
 // search is skipped unless the channel has one.
 const lateChangesSQL = `-- queries.lateChanges` + changeColumns + `
 from (
@@ -61,7 +61,7 @@ from (
         select e.position, e.kind, e.message_ids, e.message_ranges, e.data
         from leat.events e
         where leat_core.spread(e.position, e.message_ids, e.message_ranges) = w.spread
-          and e.message_ids[1] between $4::bigint - w.spread and $5::bigint + w.spread` + isChangeSQL + `
+          and e.message_ids[1] between $5::bigint - w.spread and $6::bigint + w.spread` + isChangeSQL + `
         offset 0
     ) e
     union all
@@ -69,15 +69,15 @@ from (
     from leat.events e
     where leat_core.spread(e.position, e.message_ids, e.message_ranges) = -1` + isChangeSQL + `
 ) e
-where (e.message_ranges && int8range($4, $5, '[]') or $4 <= any (e.message_ids) and $5 >= any (e.message_ids))
-  and ($6 or exists (
+where (e.message_ranges && int8range($5, $6, '[]') or $5 <= any (e.message_ids) and $6 >= any (e.message_ids))
+  and ($7 or exists (
       select from leat.events r
       where (r.position between $1 and $2 or r.position < 0) and r.kind = 'message.routed' and r.channel_id = $3 and leat_core.is_rare(r.kind, r.data)))`
 
 // lateGap is the ID distance above which two messages get separate lookups in the index events_late.
 const lateGap = 1 << 20
 
-func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error {
+func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	if c.id == 0 {
 		return nil
 	}
@@ -93,20 +93,20 @@ func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*ef
 			}
 		}
 		if len(lows) > 0 {
-			if err := l.eachChange(ctx, visit, nearChangesSQL, lows[0], highs[len(highs)-1], c.id, lows, highs); err != nil {
+			if err := l.eachChange(ctx, visit, nearChangesSQL, lows[0], highs[len(highs)-1], c.id, deliveries, lows, highs); err != nil {
 				return err
 			}
 		}
 	}
 	for _, group := range neighbours(nodes, lateGap) {
-		if err := l.lateChanges(ctx, c, group, visit); err != nil {
+		if err := l.lateChanges(ctx, c, group, deliveries, visit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (l *liveEffectLog) lateChanges(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error {
+func (l *liveEffectLog) lateChanges(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	first, last := nodes[0].id, nodes[len(nodes)-1].id
 	for _, p := range l.parts {
 		if p.high <= eventstore.Position(first)+nearPositions || p.late != nil && !slices.Contains(p.late, c.id) {
@@ -116,7 +116,7 @@ func (l *liveEffectLog) lateChanges(ctx context.Context, c *channelLife, nodes [
 			return n.end >= p.low && n.end > eventstore.Position(n.id)+nearPositions
 		})
 		if open || p.republishes {
-			if err := l.eachChange(ctx, visit, lateChangesSQL, p.low, p.high, c.id, first, last, open); err != nil {
+			if err := l.eachChange(ctx, visit, lateChangesSQL, p.low, p.high, c.id, deliveries, first, last, open); err != nil {
 				return err
 			}
 		}

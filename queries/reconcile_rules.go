@@ -20,32 +20,38 @@ const listedEffects = 10
 const nearPositions = 16384
 
 // effectNode is a message in a reconciliation's graph: one in the source channel, or a descendant on the way to the
-// target channel. Once effectWalk.sumUp has run, the last four fields include the results of its descendants.
+// target channel. Once effectWalk.sumUp has run, the last five fields include the results of its descendants.
 type effectNode struct {
-	id        eventstore.MessageID
-	channel   *channelLife
-	state     State
-	changed   eventstore.Position // the event that has set the state
-	end       eventstore.Position // after this position, the message can have no events except republishes
-	lost      bool                // a full queue has evicted it
-	died      bool                // it left its queue as a dead letter, without a user's action
-	byHand    bool                // a user has redriven or corrected it
-	unsettled bool                // the message was copied, or caused another, after the reconciliation's cutoff
+	id, origin eventstore.MessageID
+	channel    *channelLife
+	state      State
+	changed    eventstore.Position // the event that has set the state
+	end        eventstore.Position // after this position, the message can have no events except republishes
+	lost       bool                // a full queue has evicted it
+	died       bool                // it left its queue as a dead letter, without a user's action
+	byHand     bool                // a user has redriven or corrected it
+	unsettled  bool                // the message was copied, or caused another, after the reconciliation's cutoff
+	withdrawn  bool                // it expired, or a user cancelled or purged it
+	delivered  bool                // a consumer got it; read only for withdrawn messages in the target channel
+	recalled   bool                // a recall has copied it
+	superseded bool                // a recall has run it again, so its own outcome and effects do not count
 
 	cut     bool       // not all descendants were followed
 	effects []effectOf // the first messages that it caused in the target channel, by ID
 	open    excuse     // strongest reason why descendants still in progress have not reached the target
 	stopped excuse     // strongest reason why descendants that have stopped never reached the target
+	lapsed  bool       // it caused a message in the target channel that was withdrawn before any delivery
 }
 
 // effectOf identifies a message in the target channel that a source message caused, directly or indirectly.
 type effectOf struct {
-	id eventstore.MessageID
-	at int64 // Unix microseconds
+	id        eventstore.MessageID
+	at        int64 // Unix microseconds
+	withdrawn bool  // it was withdrawn after a delivery
 }
 
 func effectNodeOf(m *arrival, c *channelLife) effectNode {
-	n := effectNode{id: m.id, channel: c, state: waiting, end: never}
+	n := effectNode{id: m.id, origin: m.origin, channel: c, state: waiting, end: never}
 	switch {
 	case c.exchange:
 		n.state = Unroutable
@@ -105,6 +111,7 @@ func (n *effectNode) apply(c *change, judged eventstore.Position) {
 		return
 	}
 	n.state, n.changed, n.end = changeStates[c.kind], c.position, never
+	n.withdrawn = n.state == Expired || n.state == Purged && (c.reason == "" || c.reason == "cancelled")
 	switch n.state {
 	case Acked, Discarded, Purged, Redriven:
 		n.end, n.lost, n.died = c.position, c.reason == "queue_full", c.reason == "retention"
@@ -130,9 +137,15 @@ const (
 	expired
 	dead
 	underWay
+
+	// These are not outcomes of a descendant, so they are never compared.
+	recalled
+	withdrawn
 )
 
-var excuseNames = [...]string{undecided: "undecided", cancelled: "cancelled", expired: "expired", dead: "dead", underWay: "underWay"}
+var excuseNames = [...]string{
+	undecided: "undecided", cancelled: "cancelled", expired: "expired", dead: "dead", underWay: "underWay", recalled: "recalled", withdrawn: "withdrawn",
+}
 
 func stronger(a, b excuse) excuse {
 	if cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(b.channel, a.channel)) >= 0 {
@@ -145,6 +158,8 @@ func stronger(a, b excuse) excuse {
 // cancelled, dead, expired or still in progress. Being acked, discarded or evicted is not a valid reason.
 func (n *effectNode) ownRank() excuseRank {
 	switch {
+	case n.superseded:
+		return noExcuse
 	case n.state == Deleted, n.state == Purged && !n.lost && !n.died:
 		return cancelled
 	case n.state == Dead, n.died, n.state == Redriven && !n.byHand:
@@ -182,6 +197,7 @@ func (n *effectNode) finish(hidden bool) {
 
 func (n *effectNode) inherit(child *effectNode) {
 	n.cut, n.open, n.stopped = n.cut || child.cut, stronger(n.open, child.open), stronger(n.stopped, child.stopped)
+	n.lapsed = n.lapsed || child.lapsed
 	for _, e := range child.effects {
 		n.addEffect(e)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"leat/eventstore"
 )
@@ -23,8 +24,8 @@ type effectLog interface {
 	causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error)
 	// changes visits the events that remove, dead-letter, recover or copy the given messages of a channel, which must
 	// be sorted by ID. Events may come in any order, and twice. Those after a message's final event may be omitted,
-	// except republishes.
-	changes(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error
+	// except republishes. With deliveries, it also visits those.
+	changes(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error
 	// channelOf returns a message's channel. All messages of one channel get the same pointer.
 	channelOf(ctx context.Context, m *arrival) (*channelLife, error)
 	// unchanged returns an error if events or cause-effect pairs may have been removed while they were read.
@@ -50,6 +51,8 @@ type channelLife struct {
 // arrival is a message as it came to its channel.
 type arrival struct {
 	id, parent  eventstore.MessageID // parent is the message that it copies or corrects, or 0
+	origin      eventstore.MessageID
+	recall      eventstore.Position // the recall that made this copy, or 0
 	position    eventstore.Position
 	at          int64  // Unix microseconds
 	channelName string // archives identify channels by name
@@ -58,18 +61,18 @@ type arrival struct {
 	unknown     bool // the filter cannot be evaluated: the original's headers are no longer in the log
 }
 
-// eachArrival visits the messages that an event brings into its channel, with their origins and routing keys.
-func eachArrival(e *Event, visit func(m arrival, origin eventstore.Position, key string)) {
+// eachArrival visits the messages that an event brings into its channel, with their routing keys.
+func eachArrival(e *Event, visit func(m arrival, key string)) {
 	m := arrival{position: e.Position, at: e.At.UnixMicro(), channelName: e.Channel, channelID: e.ChannelID, inStream: e.Offset != nil}
 	if e.Kind == eventstore.MessagePublished && len(e.Data) == 0 && e.RoutingKey == nil { // allocation-free fast path for most events
-		m.id = eventstore.MessageID(e.Position)
-		visit(m, e.Position, "")
+		m.id, m.origin = eventstore.MessageID(e.Position), eventstore.MessageID(e.Position)
+		visit(m, "")
 		return
 	}
 	d := arrivalDataOf(e)
 	for _, b := range arrivalsOf(e, &d) {
-		m.id, m.parent = b.ID, b.Parent
-		visit(m, eventstore.Position(b.Origin), b.RoutingKey)
+		m.id, m.parent, m.origin, m.recall = b.ID, b.Parent, b.Origin, d.Recall
+		visit(m, b.RoutingKey)
 	}
 }
 
@@ -146,7 +149,7 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 			switch {
 			case e.Channel == r.Target:
 				r.nearby = appendEffect(r.nearby, e)
-			case (r.Since.IsZero() || !e.At.Before(r.Since)) && (r.Until.IsZero() || e.At.Before(r.Until)):
+			case r.during(e.At):
 				messages = r.selectFrom(e, messages, copies)
 			}
 		})
@@ -161,11 +164,16 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 	return messages, last, nil
 }
 
+// during reports whether a time is in the period to check.
+func (r *reconciler) during(at time.Time) bool {
+	return (r.Since.IsZero() || !at.Before(r.Since)) && (r.Until.IsZero() || at.Before(r.Until))
+}
+
 // appendEffect appends the message of a publish event, unless it is a correction (an edited replacement for a dead
 // letter). A correction repeats its dead letter's causes, but must be reached only through that dead letter.
 func appendEffect(list []arrival, e *Event) []arrival {
 	if e.Kind == eventstore.MessagePublished {
-		eachArrival(e, func(m arrival, _ eventstore.Position, _ string) {
+		eachArrival(e, func(m arrival, _ string) {
 			if m.parent == 0 {
 				list = push(list, m)
 			}
@@ -181,8 +189,8 @@ func (r *reconciler) selectFrom(e *Event, messages []arrival, copies map[eventst
 	if e.Kind == eventstore.MessageCopied {
 		own = slices.Clone(e.Headers)
 	}
-	eachArrival(e, func(m arrival, origin eventstore.Position, key string) {
-		switch {
+	eachArrival(e, func(m arrival, key string) {
+		switch origin := eventstore.Position(m.origin); {
 		case e.Position == r.cursor.Next && m.id <= r.cursor.After:
 		case r.selects != nil && e.Kind == eventstore.MessageCopied:
 			copies[origin] = append(copies[origin], filteredCopy{m, key, own})

@@ -73,6 +73,13 @@ func (b books) correct(queue string, id eventstore.MessageID) eventstore.Message
 	return result.MessageID
 }
 
+// recall runs a message again in its queue, and returns the copy, which is then in flight.
+func (b books) recall(queue string, id eventstore.MessageID) eventstore.MessageID {
+	b.t.Helper()
+	b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: queue, Target: queue, IDs: []eventstore.MessageID{id}, Again: true}))
+	return b.take(queue)
+}
+
 // verdicts counts the results of all pages by name, such as "missing 17" or "dead in orders".
 type verdicts map[string]int64
 
@@ -202,6 +209,41 @@ var orderStories = []struct {
 		b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: "orders", Target: "billing", From: p, To: p}))
 		b.send("invoices", b.take("billing"))
 	}},
+	{"recalled and billed again", "recalled in orders", func(b books, o eventstore.MessageID, pause func()) {
+		b.send("invoices", b.end("orders", o, "ack"))
+		pause()
+		b.send("invoices", b.recall("orders", o))
+	}},
+	{"recalled and forgotten", "missing", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("invoices", b.end("orders", o, "ack"))
+		b.end("orders", b.recall("orders", o), "ack")
+	}},
+	{"recalled twice, and erased", "recalled in orders", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("invoices", b.end("orders", b.recall("orders", b.end("orders", o, "ack")), "ack"))
+		b.send("invoices", b.end("orders", b.recall("orders", o), "ack"))
+		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{o}}))
+	}},
+	{"recalled on the way", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		step := b.end("billing", b.send("billing", b.end("orders", o, "ack")), "ack")
+		b.send("invoices", b.send("journal", step))
+		b.send("invoices", b.recall("billing", step))
+	}},
+	{"a replaced invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		for range 11 {
+			require.NoError(b.t, b.broker.CancelMessage(b.t.Context(), "test", "invoices", b.send("invoices", o)))
+		}
+		b.send("invoices", o)
+	}},
+	{"an invoice that was replaced after its delivery", "repeated", func(b books, o eventstore.MessageID, pause func()) {
+		first := b.send("invoices", o)
+		pause()
+		require.NoError(b.t, b.broker.CancelMessage(b.t.Context(), "test", "invoices", b.end("invoices", first, "retry")))
+		b.send("invoices", o)
+	}},
+	{"an expired invoice", "withdrawn in invoices", func(b books, o eventstore.MessageID, _ func()) {
+		b.publish("invoices", commands.Message{Payload: []byte("1"), TTL: time.Millisecond, CausedBy: []eventstore.MessageID{b.end("orders", o, "ack")}})
+		b.do(`select pg_sleep(0.002); select leat.sweep('-infinity')`)
+	}},
 	{"cancelled", "cancelled in orders", func(b books, o eventstore.MessageID, _ func()) {
 		require.NoError(b.t, b.broker.CancelMessage(b.t.Context(), "test", "orders", o))
 	}},
@@ -273,6 +315,7 @@ func TestReconcile(t *testing.T) {
 
 	b.checkOptions(orders)
 	b.checkFilters()
+	b.checkRecalls()
 	b.checkOpenTransaction()
 	b.checkBounds(everything)
 	b.checkBadRequests()
@@ -282,6 +325,21 @@ func TestReconcile(t *testing.T) {
 	dbtest.BlockPartition(t, b.pool, partitions+2)
 	require.Equal(t, "matched", b.of(orders["billed"], queries.ReconcileFilter{}))
 	require.Equal(t, "dead in orders", b.of(orders["dead"], queries.ReconcileFilter{}))
+}
+
+// Of the runs of a message only the last is checked, wherever the period begins.
+func (b books) checkRecalls() {
+	order := b.end("orders", b.send("orders"), "ack")
+	first := b.end("orders", b.recall("orders", order), "ack")
+	last := b.end("orders", b.recall("orders", order), "ack")
+	period := func(from, to eventstore.MessageID) verdicts {
+		all, _ := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", From: eventstore.Position(from), To: eventstore.Position(to)})
+		return all
+	}
+	require.Equal(b.t, verdicts{"recalled in orders": 2, fmt.Sprint("missing ", last): 1}, period(order, 0))
+	b.send("invoices", last)
+	require.Equal(b.t, verdicts{"recalled in orders": 2, "matched": 1}, period(order, 0))
+	require.Equal(b.t, verdicts{"recalled in orders": 1}, period(first, last-1))
 }
 
 func (b books) checkProjectionBehind(everything queries.ReconcileFilter) {
@@ -383,7 +441,8 @@ func (b books) checkBounds(everything queries.ReconcileFilter) {
 	want, _ := b.reconcile(everything)
 	defer queries.SetReconcileBounds(4, 100_000)()
 	got, _ := b.reconcile(everything)
-	want["undecided in "] = want["cancelled in crowded"]
+	large := 2 * int64(storyRounds()) // "a replaced invoice" and "recalled on the way" exceed the bound too
+	want["undecided in "], want["matched"] = want["cancelled in crowded"]+large, want["matched"]-large
 	delete(want, "cancelled in crowded")
 	assert.Equal(b.t, want, got)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"leat/eventstore"
 )
@@ -24,11 +25,36 @@ type effectWalk struct {
 	sources []effectNode                         // the batch's source messages, in order
 	nodes   map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
 	edges   []effectEdge
+	arrived []targetEdge
+	runs    map[runKey]lastRun
 	next    []*effectNode // the messages to visit at the next depth
 	full    bool          // the traversal hit its size limit and omitted descendants
 }
 
-type effectEdge struct{ parent, child *effectNode }
+type effectEdge struct {
+	parent, child *effectNode
+	caused        bool // the child is an effect, not a copy or a correction
+}
+
+// targetEdge leads to a message in the target channel.
+type targetEdge struct {
+	effectNode
+	parent *effectNode
+	at     int64
+	caused bool
+}
+
+// runKey identifies the copies of one origin in one channel.
+type runKey struct {
+	channel *channelLife
+	origin  eventstore.MessageID
+}
+
+// lastRun describes the latest of these copies that a recall has made.
+type lastRun struct {
+	id      eventstore.MessageID
+	checked bool // it is one of the messages that the reconciliation checks
+}
 
 func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 	w.nodes = make(map[eventstore.MessageID]*effectNode, len(batch))
@@ -40,6 +66,14 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		}
 		w.sources[i] = effectNodeOf(&batch[i], c)
 		w.add(&w.sources[i])
+	}
+	w.runs = map[runKey]lastRun{}
+	for i := range batch { // a later recall may have copied what a recalled copy came from, so look there too
+		for _, id := range [...]eventstore.MessageID{batch[i].parent, batch[i].origin} {
+			if batch[i].recall != 0 && w.nodes[id] == nil {
+				w.add(&effectNode{id: id, origin: batch[i].origin, channel: w.sources[i].channel})
+			}
+		}
 	}
 	for depth := 0; len(w.next) > 0; depth++ {
 		generation := w.next
@@ -55,8 +89,29 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 			}
 		}
 	}
+	if err := w.readTarget(ctx); err != nil {
+		return err
+	}
 	w.sumUp()
 	return nil
+}
+
+// readTarget finds out which messages in the target channel were withdrawn, and whether a consumer got them before.
+func (w *effectWalk) readTarget(ctx context.Context) error {
+	slices.SortFunc(w.arrived, func(a, b targetEdge) int { return cmp.Compare(a.id, b.id) })
+	var nodes []*effectNode
+	for i := range w.arrived {
+		if w.arrived[i].state == waiting { // it is in a queue
+			nodes = push(nodes, &w.arrived[i].effectNode)
+		}
+	}
+	err := w.eachChange(ctx, nodes, false, func(c *change, n *effectNode) { n.apply(c, w.cursor.Judged) })
+	if err != nil {
+		return err
+	}
+	return w.eachChange(ctx, slices.DeleteFunc(nodes, func(n *effectNode) bool { return !n.withdrawn }), true, func(c *change, n *effectNode) {
+		n.delivered = n.delivered || c.kind == eventstore.MessageDelivered
+	})
 }
 
 func (w *effectWalk) add(n *effectNode) { w.nodes[n.id], w.next = n, append(w.next, n) }
@@ -81,30 +136,42 @@ func (w *effectWalk) expand(ctx context.Context, generation []*effectNode) error
 // readChanges reads the messages' events and updates their states. It returns the positions of the events that copied
 // or corrected them.
 func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) (made []eventstore.Position, err error) {
+	var last eventstore.Position
+	err = w.eachChange(ctx, generation, false, func(c *change, n *effectNode) {
+		if c.position != last {
+			last = c.position
+			if w.full = w.full || len(made) > 2*walkSize; !w.full { // twice the limit, because an event may be visited twice
+				made = append(made, c.made...)
+			}
+		}
+		n.apply(c, w.cursor.Judged)
+	})
+	return slices.DeleteFunc(made, func(p eventstore.Position) bool { return p > w.cursor.Judged }), err
+}
+
+// eachChange visits each event that changes one of the messages, once for each message that it names. nodes must be sorted.
+func (w *effectWalk) eachChange(ctx context.Context, nodes []*effectNode, deliveries bool, visit func(*change, *effectNode)) error {
 	byChannel := map[*channelLife][]*effectNode{}
-	for _, n := range generation {
+	for _, n := range nodes {
 		byChannel[n.channel] = push(byChannel[n.channel], n)
 	}
+	var what change
 	for c, nodes := range byChannel {
 		for _, t := range w.tiers {
-			err := t.changes(ctx, c, nodes, func(e *Event) {
-				var what change
+			err := t.changes(ctx, c, nodes, deliveries, func(e *Event) {
 				eachNamed(e, nodes, func(n *effectNode) {
-					if what.position == 0 {
+					if what.position != e.Position {
 						what = changeOf(e)
-						if w.full = w.full || len(made) > 2*walkSize; !w.full { // twice the limit, because an event may be visited twice
-							made = append(made, what.made...)
-						}
 					}
-					n.apply(&what, w.cursor.Judged)
+					visit(&what, n)
 				})
 			})
 			if err != nil {
-				return nil, err
+				return err
 			}
 		}
 	}
-	return slices.DeleteFunc(made, func(p eventstore.Position) bool { return p > w.cursor.Judged }), nil
+	return nil
 }
 
 // eachNamed visits the nodes that an event of their channel refers to. nodes must be sorted.
@@ -128,7 +195,7 @@ func eachNamed(e *Event, nodes []*effectNode, visit func(*effectNode)) {
 func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Position) error {
 	var found []arrival
 	err := w.eachArrivalAt(ctx, positions, false, func(e *Event) {
-		eachArrival(e, func(m arrival, _ eventstore.Position, _ string) {
+		eachArrival(e, func(m arrival, _ string) {
 			if w.nodes[m.parent] == nil {
 				return
 			}
@@ -211,14 +278,18 @@ func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) e
 	case err != nil:
 		return err
 	case c.name == w.Target:
-		parent.addEffect(effectOf{m.id, m.at})
+		w.arrived = push(w.arrived, targetEdge{effectNodeOf(m, c), parent, m.at, m.parent == 0})
 	case w.Via == nil || slices.Contains(w.Via, c.name) || c.name == w.Source && m.parent != 0:
 		child := w.nodes[m.id]
 		if child == nil {
 			child = new(effectNodeOf(m, c))
 			w.add(child)
 		}
-		w.edges = append(w.edges, effectEdge{parent, child})
+		w.edges = append(w.edges, effectEdge{parent, child, m.parent == 0})
+		parent.recalled = parent.recalled || m.recall != 0
+	}
+	if key := (runKey{c, m.origin}); m.recall != 0 && m.id > w.runs[key].id {
+		w.runs[key] = lastRun{m.id, c.name == w.Source && m.position <= w.cursor.To && w.during(time.UnixMicro(m.at))}
 	}
 	return nil
 }
@@ -234,10 +305,24 @@ func (w *effectWalk) sumUp() {
 			h = w.MayRead != nil && !w.MayRead(n.channel.name)
 			hidden[n.channel] = h
 		}
+		n.superseded = n.recalled && !n.channel.exchange || w.lastRun(n).id > n.id
 		n.finish(h)
+	}
+	for i := range w.arrived {
+		switch e := &w.arrived[i]; {
+		case e.caused && e.parent.superseded, w.lastRun(&e.effectNode).id > e.id:
+		case e.withdrawn && !e.delivered:
+			e.parent.lapsed = true
+		default:
+			e.parent.addEffect(effectOf{e.id, e.at, e.withdrawn})
+		}
 	}
 	slices.SortFunc(w.edges, func(a, b effectEdge) int { return cmp.Compare(b.parent.id, a.parent.id) })
 	for _, e := range w.edges {
-		e.parent.inherit(e.child)
+		if !e.caused || !e.parent.superseded {
+			e.parent.inherit(e.child)
+		}
 	}
 }
+
+func (w *effectWalk) lastRun(n *effectNode) lastRun { return w.runs[runKey{n.channel, n.origin}] }

@@ -53,7 +53,7 @@ with page as materialized (
         from leat_core.rare_log('{link.declared,link.altered,link.deleted}', 0, $4) e
         where $2 is not null and e.kind::text = any ($1) and e.data ->> 'target' = $2 and e.data ->> 'source' <> $2
     ) e
-    where $3::text is null or e.actor = $3 or starts_with(e.actor, $3 || '/')
+    where $3::text is null or leat_core.is_actor(e.actor, $3)
     order by e.position desc
     limit $5
 ), routing as materialized (

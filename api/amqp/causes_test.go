@@ -3,6 +3,7 @@ package amqp_test
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	rabbit "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
@@ -100,4 +101,25 @@ users: {worker: {permissions: [{channels: invoices, rights: [consume]}, {channel
 
 	publish(t, worker, "", "errors", rabbit.Publishing{Headers: rabbit.Table{"leat-caused-by": fmt.Sprint(own, ",", int64(1)<<50)}})
 	require.Equal(t, fmt.Sprint(own), next(t, errors).Headers["leat-caused-by"], "a missing message does not hide older causes")
+}
+
+// A consumer is recalled by the name of its connection. It gets the mark as a header, which it cannot pass on.
+func TestRecall(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	ch := b.channel(t)
+	declare(t, ch, "bills", nil)
+	bills := consume(t, ch, "bills")
+	publish(t, ch, "", "bills", rabbit.Publishing{Body: []byte("a"), Headers: rabbit.Table{"own": int32(1)}})
+	require.NoError(t, next(t, bills).Ack(false))
+	var done api.Republish
+	require.Eventually(t, func() bool { // an ack has no confirmation
+		var err error
+		done, err = b.Republish(t.Context(), api.RepublishRequest{Source: "bills", Target: "bills", AckedBy: new("shop"), Again: true}, nil)
+		return err == nil && done.Messages == 1
+	}, time.Minute, 10*time.Millisecond)
+	again := next(t, bills)
+	require.Equal(t, rabbit.Table{"own": int32(1), api.RecallHeader: done.ID.String()}, again.Headers)
+	publish(t, ch, "", "bills", rabbit.Publishing{Headers: again.Headers})
+	require.Equal(t, rabbit.Table{"own": int32(1)}, next(t, bills).Headers)
 }

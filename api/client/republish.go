@@ -12,8 +12,11 @@ import (
 
 // Republish publishes a range of a channel's past messages again. If progress is not nil, Republish calls it at the
 // start and after each step with the counts so far. After an error or the end of the context, ResumeRepublish can
-// continue with the republish's id.
+// continue with the republish's id. For a recall, set AckedBy or IDs, and Again.
 func (c *Client) Republish(ctx context.Context, r api.RepublishRequest, progress func(api.Republish)) (api.Republish, error) {
+	if r.IDs != nil && *r.IDs == nil { // JSON's null would select all messages
+		r.IDs = &[]domain.MessageID{}
+	}
 	return inSteps(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes"}, body: r}, progress)
 }
 

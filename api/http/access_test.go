@@ -129,8 +129,8 @@ POST /v1/reconcile: operator auditor configure publish consume recover read
 POST /v1/erase: operator
 POST /v1/republishes: operator
 GET /v1/republishes: operator auditor
-GET /v1/republishes/{id}: operator auditor
-POST /v1/republishes/{id}/resume: operator
+GET /v1/republishes/{id}: operator auditor configure publish consume recover read
+POST /v1/republishes/{id}/resume: operator auditor configure publish consume recover read
 GET /v1/log: operator auditor
 GET /v1/log/identity: operator auditor configure publish consume recover read
 PATCH /v1/log/identity: operator
@@ -174,8 +174,8 @@ POST /v1/views/verify: operator auditor
 POST /v1/views/rebuild: operator
 POST /v1/replays: operator
 GET /v1/replays: operator auditor
-GET /v1/replays/{id}: operator auditor
-POST /v1/replays/{id}/resume: operator
+GET /v1/replays/{id}: operator auditor configure publish consume recover read
+POST /v1/replays/{id}/resume: operator auditor configure publish consume recover read
 POST /v1/projections/verify: operator auditor
 POST /v1/projections/rebuild: operator
 GET /healthz: operator auditor configure publish consume recover read anonymous
@@ -211,7 +211,7 @@ func TestRolesAndRoutes(t *testing.T) {
 		require.NotZero(t, needs[route], "%s needs a right", route)
 		method, template, _ := strings.Cut(route, " ")
 		body := ""
-		if route == "PUT /v1/links" {
+		if route == "PUT /v1/links" || route == "POST /v1/republishes" || route == "POST /v1/replays" {
 			body = `{"source":"mine","target":"other"}`
 		}
 		for name, s := range sites {

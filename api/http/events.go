@@ -27,7 +27,7 @@ var listEventsDoc = operation{
 		query[string]("channel", "only events of this channel, which may be deleted"),
 		query[string]("kind", "only events of these kinds, separated by commas: "+kindNames()),
 		query[int64]("messageId", "only events that name this message"),
-		query[string]("actor", "only events that this client, or this user with any client, caused"),
+		query[string]("actor", "only events that this client, or this user with any client, caused; * stands for any text"),
 		query[string]("routingKey", "only events about this routing key: message.published, copies that all have the key, and circuits"),
 		query[string]("dedupId", "only the message.published events with this dedupId"),
 		query[string]("order", "asc (the default), or desc: the last event first"),

@@ -62,7 +62,10 @@ func reconciliationOf(page *queries.Reconciliation) api.Reconciliation {
 		AsOf: page.AsOf.At.UTC(), AsOfPosition: page.AsOf.Position, Behind: page.Behind, NextCursor: page.Next,
 	}
 	r.Missing, r.Repeated, r.Late = reconciledMessages(page.Missing), reconciledMessages(page.Repeated), reconciledMessages(page.Late)
-	counts := map[string]*int64{"underWay": &r.UnderWay, "dead": &r.Dead, "expired": &r.Expired, "cancelled": &r.Cancelled, "undecided": &r.Undecided}
+	counts := map[string]*int64{
+		"underWay": &r.UnderWay, "dead": &r.Dead, "expired": &r.Expired, "cancelled": &r.Cancelled, "recalled": &r.Recalled,
+		"withdrawn": &r.Withdrawn, "undecided": &r.Undecided,
+	}
 	for _, a := range page.Apart {
 		*counts[a.Reason] += a.Messages
 		r.Apart = append(r.Apart, api.ReconciledApart(a))

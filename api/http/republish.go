@@ -1,10 +1,14 @@
 package httpapi
 
 import (
+	"cmp"
+	"maps"
 	"net/http"
+	"slices"
 	"time"
 
 	"leat/api"
+	"leat/api/access"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/queries"
@@ -14,7 +18,8 @@ var republishDoc = operation{
 	id: "republish", summary: "Republish a range of a channel's past messages",
 	about: "The target gets new messages in the old order. They have the payloads, origins, headers, keys and priorities of the old ones, " +
 		"but not their times, and they follow the links of the target. The request ends when the whole range is published. If it ends " +
-		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated.",
+		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated. " +
+		"The user needs the rights read and recover on the source, and publish on the target if that is another channel.",
 	bodies: takes[api.RepublishRequest](),
 	responses: []response{
 		gives[api.Republish](http.StatusOK, "The finished republish."),
@@ -27,9 +32,19 @@ func (s *server) republish(c *call) error {
 	if err := c.decode(&wire); err != nil {
 		return err
 	}
+	if err := s.allowRepublish(c, s.allow, wire.Source, wire.Target); err != nil {
+		return err
+	}
 	req := commands.RepublishRequest{
 		Source: wire.Source, Target: wire.Target, Actor: c.actor, From: wire.From, To: wire.To, FromOffset: wire.FromOffset,
 		ToOffset: wire.ToOffset, Rate: wire.Rate, DryRun: wire.DryRun, Wait: time.Duration(wire.Wait),
+		AckedBy: *cmp.Or(wire.AckedBy, new(string)), IDs: *cmp.Or(wire.IDs, new([]eventstore.MessageID)), Again: wire.Again,
+	}
+	switch {
+	case wire.AckedBy != nil && req.AckedBy == "":
+		return invalid("ackedBy", "must not be empty")
+	case wire.Limit < 0 || wire.Limit > maxPreview:
+		return invalid("limit", "must be from 1 to %d", maxPreview)
 	}
 	if wire.Since != nil {
 		req.Since = *wire.Since
@@ -44,9 +59,68 @@ func (s *server) republish(c *call) error {
 		}
 		req.Pattern = pattern
 	}
+	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again) {
+		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreview))
+	}
 	return inSteps(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
 		req.Progress = progress
 		return s.Commands.Republish(c.ctx(), req)
+	})
+}
+
+// allowRepublish checks the rights to start or resume a republish. Putting messages back into their own channel is a
+// kind of recovery, which needs no right to publish.
+func (s *server) allowRepublish(c *call, allow func(*call, access.Right, ...string) error, source, target string) error {
+	err := allow(c, access.Recover, source)
+	if err == nil {
+		err = allow(c, access.Read, source)
+	}
+	if err == nil && target != source {
+		err = allow(c, access.Publish, target)
+	}
+	return err
+}
+
+// The default and the maximum number of messages that the preview of a recall lists.
+const (
+	defaultPreview = 1000
+	maxPreview     = 100_000
+)
+
+// previewRecall answers the dry run of a recall.
+func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int) error {
+	if err := s.noteRead(c, 0, req.Source); err != nil {
+		return err
+	}
+	preview, effects := &api.RecallPreview{Messages: []api.RecalledMessage{}, Effects: []api.ChannelEffects{}}, s.Queries.CountEffects()
+	req.Describe, req.Selected = limit, func(ids []eventstore.MessageID, described []commands.SelectedMessage) error {
+		for _, m := range described {
+			if m.AckedAt != nil {
+				m.AckedAt = new(m.AckedAt.UTC())
+			}
+			preview.Messages = append(preview.Messages, api.RecalledMessage{MessageID: m.ID, RoutingKey: m.RoutingKey, AckedBy: m.AckedBy, AckedAt: m.AckedAt})
+		}
+		return effects.Add(c.ctx(), ids)
+	}
+	return inSteps(c, func(r api.Republish) api.Republish { return r }, func(progress func(api.Republish)) (api.Republish, error) {
+		if progress != nil {
+			req.Progress = func(r eventstore.Republish) { progress(republishOf(r)) }
+		}
+		done, err := s.Commands.Republish(c.ctx(), req)
+		var hidden int64
+		for _, channel := range slices.Sorted(maps.Keys(effects.ByChannel)) {
+			if s.may(c, access.Read, channel) {
+				preview.Effects = append(preview.Effects, api.ChannelEffects{Channel: channel, Messages: effects.ByChannel[channel]})
+			} else {
+				hidden += effects.ByChannel[channel]
+			}
+		}
+		if hidden > 0 {
+			preview.Effects = append(preview.Effects, api.ChannelEffects{Messages: hidden})
+		}
+		result := republishOf(done)
+		result.Preview, preview.Behind = preview, effects.Behind
+		return result, err
 	})
 }
 
@@ -60,12 +134,15 @@ var resumeRepublishDoc = operation{
 }
 
 func (s *server) resumeRepublish(c *call) error {
-	id, err := republishID(c)
+	republish, err := s.findRepublish(c)
+	if err == nil {
+		err = s.allowRepublish(c, s.allowFound, republish.Source, republish.Target)
+	}
 	if err != nil {
 		return err
 	}
 	return inSteps(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
-		return s.Commands.ResumeRepublish(c.ctx(), commands.ResumeRequest{ID: id, Actor: c.actor, Progress: progress})
+		return s.Commands.ResumeRepublish(c.ctx(), commands.ResumeRequest{ID: republish.ID, Actor: c.actor, Progress: progress})
 	})
 }
 
@@ -106,31 +183,33 @@ var getRepublishDoc = operation{
 }
 
 func (s *server) getRepublish(c *call) error {
-	id, err := republishID(c)
-	if err != nil {
-		return err
+	republish, err := s.findRepublish(c)
+	if err == nil {
+		err = s.allowFound(c, access.Read, republish.Source)
 	}
-	republish, err := s.Queries.Republish(c.ctx(), id)
+	if err == nil {
+		err = s.allowFound(c, access.OnChannel, republish.Target)
+	}
 	if err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, republishOf(republish))
 }
 
-// republishID reads the {id} of the path. For text that is not an id, the error is
+// findRepublish returns the republish with the {id} of the path. For text that is not an id, the error is
 // republish_not_found.
-func republishID(c *call) (eventstore.Position, error) {
+func (s *server) findRepublish(c *call) (eventstore.Republish, error) {
 	id, err := eventstore.ParsePosition(c.param("id"))
 	if err != nil {
-		return 0, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %.300q.", c.param("id"))
+		return eventstore.Republish{}, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %.300q.", c.param("id"))
 	}
-	return id, nil
+	return s.Queries.Republish(c.ctx(), id)
 }
 
 func republishOf(r eventstore.Republish) api.Republish {
 	return api.Republish{
 		ID: r.ID, Source: r.Source, Target: r.Target, From: r.From, To: r.To, Rate: r.Rate, Messages: r.Messages, Bytes: r.Bytes,
 		Copies: r.Copies, Dead: r.Dead, Unroutable: r.Unroutable, Gone: r.Gone, Done: r.Done, Finished: r.Finished,
-		StartedAt: r.StartedAt.UTC(), ChangedAt: r.ChangedAt.UTC(),
+		StartedAt: r.StartedAt.UTC(), ChangedAt: r.ChangedAt.UTC(), AckedBy: r.AckedBy, Again: r.Again,
 	}
 }

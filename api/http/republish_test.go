@@ -64,3 +64,41 @@ func TestRepublish(t *testing.T) {
 		require.Equal(t, field, s.call(http.MethodPost, "/v1/republishes", body).problem().Errors[0].Field, body)
 	}
 }
+
+// A team can recall the messages of its own queue. The preview counts effects in other channels without naming those.
+func TestRecallByALimitedUser(t *testing.T) {
+	t.Parallel()
+	admin := setupUsers(t)
+	for _, name := range []string{"team.bills", "team.invoices", "secret"} {
+		admin.declare(name, `{}`)
+	}
+	team := admin.user("team", "application", may("team.#", "consume", "recover", "read"))
+	bill := admin.publish("team.bills", `{"payload":1,"routingKey":"ann"}`)
+	team.must(200, "POST", "/v1/queues/team.bills/ack", fmt.Sprintf(`{"receipts":[%q]}`, team.poll("team.bills", 1)[0].Receipt), header{"Leat-Client": "v42@a"})
+	for _, channel := range []string{"team.invoices", "team.invoices", "secret"} {
+		admin.effect(channel, bill)
+	}
+	const recall = `{"source":"team.bills","target":"team.bills","ackedBy":"v42@*","again":true`
+	preview := team.republish(recall + `,"dryRun":true}`).Preview
+	require.Equal(t, []api.RecalledMessage{{MessageID: bill, RoutingKey: "ann", AckedBy: "team/v42@a", AckedAt: preview.Messages[0].AckedAt}}, preview.Messages)
+	require.Equal(t, []api.ChannelEffects{{Channel: "team.invoices", Messages: 2}, {Messages: 1}}, preview.Effects)
+	for pattern, n := range map[string]int{"v42@*": 1, "team/*@a": 1, "*42*": 1, "42*": 0, "v42@*b": 0} {
+		require.Len(t, read[api.EventPage](team.must(200, "GET", "/v1/events?channel=team.bills&actor="+pattern, "")).Events, n, pattern)
+		require.Equal(t, n == 1, eventstore.IsActor("team/v42@a", pattern), pattern)
+	}
+
+	done := team.republish(recall + `}`)
+	require.Equal(t, done.ID.String(), api.RecallOf(team.poll("team.bills", 1)[0].Headers))
+	path := fmt.Sprint("/v1/republishes/", done.ID)
+	team.must(200, "GET", path, "")
+	team.must(200, "POST", path+"/resume", "")
+
+	team.must(403, "POST", "/v1/republishes", `{"source":"team.bills","target":"team.invoices"}`)
+	team.must(403, "POST", "/v1/republishes", `{"source":"secret","target":"team.bills"}`)
+	for _, right := range []string{"recover", "read"} {
+		user := admin.user(right, "application", may("team.#", right))
+		user.must(403, "POST", "/v1/republishes", recall+`}`)
+		user.must(403, "POST", path+"/resume", "")
+	}
+	require.NotContains(t, string(admin.user("other", "application", may("secret", "read")).must(403, "GET", path, "").body), "team.bills")
+}

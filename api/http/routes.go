@@ -106,10 +106,10 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 
 		{post, "/v1/erase", access.Operate, s.erase, eraseDoc},
 
-		{post, "/v1/republishes", access.Operate, s.republish, republishDoc},
+		{post, "/v1/republishes", access.SignedIn, s.republish, republishDoc},
 		{get, "/v1/republishes", access.Read, s.listRepublishes, listRepublishesDoc},
-		{get, "/v1/republishes/{id}", access.Read, s.getRepublish, getRepublishDoc},
-		{post, "/v1/republishes/{id}/resume", access.Operate, s.resumeRepublish, resumeRepublishDoc},
+		{get, "/v1/republishes/{id}", access.SignedIn, s.getRepublish, getRepublishDoc},
+		{post, "/v1/republishes/{id}/resume", access.SignedIn, s.resumeRepublish, resumeRepublishDoc},
 
 		{get, "/v1/log", access.Read, s.getLog, getLogDoc},
 		{get, "/v1/log/identity", access.SignedIn, s.getLogIdentity, getLogIdentityDoc},

@@ -276,6 +276,13 @@ class Channel(TypedDict):
     """about settings that are seldom meant together, such as versioned and retention; only in responses to PUT and PATCH"""
 
 
+class ChannelEffects(TypedDict):
+    channel: NotRequired[str]
+    """absent for the sum of the channels that the user may not read"""
+    messages: int
+    """an effect that names several selected messages counts for each of them"""
+
+
 class ChannelList(TypedDict):
     channels: list[Channel]
     counts: NotRequired[Counts]
@@ -1922,6 +1929,24 @@ class RebuildResult(TypedDict):
     """deprecated: use tookSeconds"""
     tookSeconds: float
 
+
+class RecallPreview(TypedDict):
+    behind: NotRequired[bool]
+    """true: the newest effects are not counted, because the projection causes is far behind"""
+    effects: list[ChannelEffects]
+    """the direct effects of all selected messages, by the channel to which they were published"""
+    messages: list[RecalledMessage]
+    """the first messages, up to limit"""
+
+
+class RecalledMessage(TypedDict):
+    ackedAt: NotRequired[str]
+    """only if the request has ackedBy"""
+    ackedBy: NotRequired[str]
+    """only if the request has ackedBy"""
+    messageId: int
+    routingKey: str
+
 ReconcileRequest = TypedDict(
     "ReconcileRequest",
     {
@@ -1957,7 +1982,7 @@ class ReconciledApart(TypedDict):
     channel: NotRequired[str]
     """where the messages, or those that they led to, have stopped; absent if they are undecided"""
     messages: int
-    reason: Literal["underWay", "dead", "expired", "cancelled", "undecided"]
+    reason: Literal["underWay", "dead", "expired", "cancelled", "recalled", "withdrawn", "undecided"]
 
 
 class ReconciledMessage(TypedDict):
@@ -1974,7 +1999,7 @@ class ReconciledMessage(TypedDict):
 Reconciliation = TypedDict(
     "Reconciliation",
     {
-        # the last five counts, by the channel in which the messages have stopped
+        # the counts from underWay on, by the channel in which the messages have stopped
         "apart": "list[ReconciledApart]",
         # all pages judge the log as it was at this time
         "asOf": "str",
@@ -1996,7 +2021,7 @@ Reconciliation = TypedDict(
         "late": "list[ReconciledMessage]",
         # they have had their effect
         "matched": "int",
-        # messages that were checked; each is in one of the three lists, or in one of the next six counts
+        # messages that were checked; each is in one of the three lists, or in one of the other counts
         "messages": "int",
         # messages that are due, and have had no effect
         "missing": "list[ReconciledMessage]",
@@ -2004,6 +2029,8 @@ Reconciliation = TypedDict(
         "nextCursor": "NotRequired[str]",
         # the pages so far cover the period up to this position
         "reached": "int",
+        # a recall has run it again. Its last run is checked instead: as a message of its own or, if that is outside the period, under its id
+        "recalled": "NotRequired[int]",
         # messages that have had more than one effect
         "repeated": "list[ReconciledMessage]",
         # last position of the period that is judged; less than from if there is none
@@ -2012,6 +2039,8 @@ Reconciliation = TypedDict(
         "undecided": "int",
         # no effect yet: the message, or one that it led to, is still in a queue or a stream
         "underWay": "int",
+        # it has had an effect, but that was cancelled or purged, or has expired
+        "withdrawn": "NotRequired[int]",
     },
 )
 
@@ -2134,6 +2163,8 @@ class ReplayPage(TypedDict):
 Republish = TypedDict(
     "Republish",
     {
+        "ackedBy": "NotRequired[str]",
+        "again": "NotRequired[bool]",
         # bytes of their payloads
         "bytes": "int",
         # when the republish last made progress
@@ -2154,6 +2185,8 @@ Republish = TypedDict(
         "id": "NotRequired[int]",
         # messages that were republished; for a dry run, messages that would be
         "messages": "int",
+        # only at the end of a dry run with ackedBy, ids or again
+        "preview": "NotRequired[RecallPreview]",
         # messages per second; 0: no limit
         "rate": "int",
         "source": "str",
@@ -2175,14 +2208,22 @@ class RepublishPage(TypedDict):
 RepublishRequest = TypedDict(
     "RepublishRequest",
     {
+        # queues: only messages that this user or client has acked, where * is any text. Positions and times are then those of the acks, and so is the order
+        "ackedBy": "NotRequired[str]",
+        # whether to mark the copies with the header leat-recall, so that inboxes process them once more
+        "again": "NotRequired[bool]",
         # whether to count the messages only, and publish nothing
         "dryRun": "NotRequired[bool]",
         # first position of the log
         "from": "NotRequired[int]",
         # streams: first offset, even if the stream no longer keeps it
         "fromOffset": "NotRequired[int]",
+        # only these messages of the source; an empty list selects none
+        "ids": "NotRequired[list[int]]",
         # pattern of routing keys: words with dots between them, where * is one word and # is any number of words
         "key": "NotRequired[str]",
+        # how many messages the preview of a dry run lists; default 1000
+        "limit": "NotRequired[int]",
         # messages per second; default 0: no limit
         "rate": "NotRequired[int]",
         # messages that the channel got at this time or later

@@ -51,7 +51,7 @@ func logCommand(c *cli) *cobra.Command {
 	flags.Int64Var(&f.message, "message", 0, "only events that name this message")
 	flags.StringVarP(&f.key, "key", "k", "", "only events about this routing key: message.published, copies that all have the key, and circuits")
 	flags.StringVar(&f.dedupID, "dedup-id", "", "only the message.published events with this dedupId")
-	flags.StringVar(&f.actor, "actor", "", "only events that this client, or this user with any client, caused")
+	flags.StringVar(&f.actor, "actor", "", "only events that this client, or this user with any client, caused; * stands for any text")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "print at most this many events (default: all)")
 	flags.BoolVarP(&f.reverse, "reverse", "r", false, "print the last event first")
 	flags.BoolVar(&f.kept, "kept", false, "include the events that retention has kept before the beginning of the log")

@@ -27,6 +27,10 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"    routed by an exchange.\n" +
 			"  - An effect that names several messages counts for each of them.\n" +
 			"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
+			"  - An effect that was cancelled, purged or expired before any consumer got it is no second effect. A message\n" +
+			"    that has no other effect is counted as withdrawn.\n" +
+			"  - A message that was republished with --again is counted as recalled, and only its last run is checked. If that\n" +
+			"    run is outside the period, its differences are listed under the recalled message.\n" +
 			"  - A dead letter that was recovered, redriven or corrected is judged by what happened next. If a copy or a\n" +
 			"    correction comes back to the source, that message is checked too.\n" +
 			"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so no\n" +
@@ -146,6 +150,8 @@ func (t *reconcileTotal) add(page api.Reconciliation) {
 	page.Dead += t.Dead
 	page.Expired += t.Expired
 	page.Cancelled += t.Cancelled
+	page.Recalled += t.Recalled
+	page.Withdrawn += t.Withdrawn
 	page.Undecided += t.Undecided
 	order := func(a, b api.ReconciledApart) int {
 		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Channel, b.Channel))
@@ -174,6 +180,8 @@ func (t *reconcileTotal) table(out *table) {
 		{"dead", "dead", t.Dead},
 		{"expired", "expired", t.Expired},
 		{"cancelled", "cancelled", t.Cancelled},
+		{"recalled", "recalled", t.Recalled},
+		{"withdrawn", "withdrawn", t.Withdrawn},
 		{"undecided", "undecided", t.Undecided},
 	} {
 		var places []string

@@ -32,6 +32,10 @@ type republishFlags struct {
 	rate                 int
 	dryRun               bool
 	wait                 time.Duration
+	ackedBy              string
+	ids                  []string
+	again                bool
+	limit                int
 }
 
 func republishStartCommand(c *cli) *cobra.Command {
@@ -40,6 +44,8 @@ func republishStartCommand(c *cli) *cobra.Command {
 		Short: "Republish past messages from the source to the target",
 		Long: "Republish past messages from the source to the target. Without flags, these are all messages up\n" +
 			"to now. The source may be deleted. The target may be the source.\n\n" +
+			"A recall runs again what a faulty consumer has processed: select the messages with --acked-by or --id, look at them\n" +
+			"and their effects with --dry-run, and republish them with --again. Without --again, inboxes skip the copies.\n\n" +
 			"An interrupted republish holds back log retention for one day. After that, resuming may fail with events_gone.\n\n" +
 			"With --archive, the command publishes the archived messages as new ones, because a copy needs its origin in the\n" +
 			"log:\n\n" +
@@ -53,7 +59,9 @@ func republishStartCommand(c *cli) *cobra.Command {
 			"    --from with which to continue. That can repeat the messages of the last request, and of one batch of copies.",
 		Example: `  leat republish start orders orders-check --since 24h --until 12h --dry-run
   leat republish start orders orders-check --since 24h --until 12h --rate 500
-  leat republish start prices prices-copy --from-offset 1000 --key 'eu.#'`,
+  leat republish start prices prices-copy --from-offset 1000 --key 'eu.#'
+  leat republish start bills bills --acked-by 'billing-v42@*' --since 2h --dry-run
+  leat reconcile bills invoices --field missing.messageId | leat republish start bills bills --id - --again`,
 	}
 	f := &republishFlags{}
 	flags := cmd.Flags()
@@ -64,11 +72,16 @@ func republishStartCommand(c *cli) *cobra.Command {
 	flags.Var(&f.since, "since", "only messages from this time or later, or at most this long ago")
 	flags.Var(&f.until, "until", "only messages from before this time, or longer ago")
 	flags.StringVarP(&f.key, "key", "k", "", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words")
+	flags.StringVar(&f.ackedBy, "acked-by", "", "only messages that this user or client has acked, where * is any text; times and positions are then those of the acks")
+	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, @FILE with one on each line, or - for stdin (repeatable)")
+	flags.BoolVar(&f.again, "again", false, "mark the copies, so that inboxes process them once more")
+	flags.IntVarP(&f.limit, "limit", "n", 0, "list at most this many messages in the dry run of a recall, up to 100000 (default 1000)")
 	flags.IntVar(&f.rate, "rate", 0, "messages per second (default: no limit)")
-	flags.BoolVar(&f.dryRun, "dry-run", false, "only count the messages, and publish nothing")
+	flags.BoolVar(&f.dryRun, "dry-run", false, "only count the messages, and publish nothing; for a recall, also list them and count their effects")
 	flags.DurationVar(&f.wait, "wait", 0, "how long to wait for open transactions that have published, at most 1h; then the error names the session (default 5s)")
 	location := flags.String("archive", "", "take the messages from this archive, a directory or s3://bucket/prefix, instead of the broker's log")
 	selectOnce(cmd, "from", "to", "from-offset", "to-offset", "since", "until", "key")
+	selectors(cmd, "acked-by")
 	cmd.RunE = c.remote(func(c *call) error {
 		request, err := f.request(cmd, c.args[0], c.args[1])
 		if err != nil {
@@ -85,7 +98,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 }
 
 func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api.RepublishRequest, error) {
-	for name, number := range map[string]int64{"from": f.from, "to": f.to, "rate": int64(f.rate)} {
+	for name, number := range map[string]int64{"from": f.from, "to": f.to, "rate": int64(f.rate), "limit": int64(f.limit)} {
 		if cmd.Flags().Changed(name) && number < 1 {
 			return api.RepublishRequest{}, wrongUsage(cmd, "--%s must be at least 1", name)
 		}
@@ -93,13 +106,20 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 	if f.fromOffset < 0 || f.toOffset < 0 {
 		return api.RepublishRequest{}, wrongUsage(cmd, "--from-offset and --to-offset must not be negative")
 	}
+	if cmd.Flags().Changed("archive") && (f.ackedBy != "" || f.ids != nil || f.again) {
+		return api.RepublishRequest{}, wrongUsage(cmd, "--acked-by, --id and --again need the messages in the broker's log, so they do not go with --archive")
+	}
+	if f.limit > 0 && !f.dryRun {
+		return api.RepublishRequest{}, wrongUsage(cmd, "--limit only shortens the list of a --dry-run")
+	}
+	ids, err := readIDs(cmd, f.ids)
 	return api.RepublishRequest{
 		Source: source, Target: target, From: eventstore.Position(f.from), To: eventstore.Position(f.to),
 		FromOffset: (*eventstore.Offset)(given(cmd, "from-offset", &f.fromOffset)),
 		ToOffset:   (*eventstore.Offset)(given(cmd, "to-offset", &f.toOffset)),
 		Since:      orNil(f.since.Time), Until: orNil(f.until.Time), Key: given(cmd, "key", &f.key), Rate: f.rate, DryRun: f.dryRun,
-		Wait: api.Duration(f.wait),
-	}, nil
+		Wait: api.Duration(f.wait), AckedBy: given(cmd, "acked-by", &f.ackedBy), IDs: given(cmd, "id", &ids), Again: f.again, Limit: f.limit,
+	}, err
 }
 
 func republishResumeCommand(c *cli) *cobra.Command {
@@ -133,11 +153,45 @@ func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, 
 	case err != nil:
 		return err
 	}
-	err = c.show(republish, func(t *table) { t.row(republishText(republish)) })
+	err = c.show(republish, func(t *table) {
+		previewTable(t, republish.Preview)
+		t.row(republishText(republish))
+	})
+	if p := republish.Preview; p != nil && int64(len(p.Messages)) < republish.Messages {
+		fmt.Fprintf(c.errs, "leat: only the first %d messages are listed; --limit lists more\n", len(p.Messages))
+	}
+	if p := republish.Preview; p != nil && p.Behind {
+		fmt.Fprintln(c.errs, "leat: the newest effects are not counted: the projection causes is behind; see leat projection list")
+	}
 	if err == nil && republish.ID != 0 && republish.Gone > 0 {
 		return errSomeStay
 	}
 	return err
+}
+
+// previewTable lists the messages and the effects that the dry run of a recall has found.
+func previewTable(t *table, p *api.RecallPreview) {
+	if p == nil || len(p.Messages) == 0 {
+		return
+	}
+	t.row("MESSAGE", "KEY", "ACKED BY", "ACKED")
+	for _, m := range p.Messages {
+		t.row(m.MessageID, orNone(m.RoutingKey), orNone(m.AckedBy), m.AckedAt)
+	}
+	t.row()
+	if len(p.Effects) == 0 {
+		t.row("no message names them as its cause")
+	} else {
+		t.row("CHANNEL", "EFFECTS")
+	}
+	for _, e := range p.Effects {
+		if e.Channel == "" {
+			t.row("(not readable)", e.Messages)
+		} else {
+			t.row(plain(e.Channel), e.Messages)
+		}
+	}
+	t.row()
 }
 
 // republishText describes the result of a republish or of a dry run.

@@ -1,0 +1,114 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"strings"
+	"unicode"
+
+	"github.com/spf13/cobra"
+
+	"leat/eventstore"
+	"leat/eventstore/literal"
+)
+
+// readIDs returns the message ids that the values of --id stand for. Each is a list, the name of a file with or without
+// an @ before it, or - for stdin. The result is not nil, because an empty file selects no message.
+func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error) {
+	all := []eventstore.MessageID{}
+	for _, value := range values {
+		if strings.TrimSpace(value) == "" {
+			return nil, wrongUsage(cmd, "--id must not be empty")
+		}
+		ids, err := parseIDList(value)
+		path, marked := strings.CutPrefix(value, "@")
+		if _, absent := os.Stat(path); err != nil && (marked || path == "-" || absent == nil) {
+			ids, err = readIDFile(cmd.InOrStdin(), path)
+		}
+		if err != nil {
+			return nil, wrongUsage(cmd, "--id %.100s: %v", value, err)
+		}
+		all = append(all, ids...)
+	}
+	return all, nil
+}
+
+func readIDFile(in io.Reader, path string) ([]eventstore.MessageID, error) {
+	if path != "-" {
+		file, err := os.Open(path)
+		if err != nil {
+			return nil, err
+		}
+		defer file.Close()
+		in = file
+	}
+	text, err := io.ReadAll(literal.TextReader(in))
+	if err != nil {
+		return nil, err
+	}
+	return parseIDList(string(text))
+}
+
+// idHeading matches the heading that a spreadsheet or psql puts above a column of ids.
+var idHeading = regexp.MustCompile(`(?i)^(message|(message[ _-]?)?ids?)$`)
+
+// parseIDList parses ids that are separated by white space, or JSON. Commas and semicolons separate ids only in a list
+// of one line. In several lines they would be columns or thousands separators, whose parts are no ids.
+func parseIDList(text string) (ids []eventstore.MessageID, err error) {
+	if start := strings.TrimSpace(text); strings.HasPrefix(start, "[") || strings.HasPrefix(start, "{") {
+		return parseJSONIDs(text)
+	}
+	lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimRightFunc(text, unicode.IsSpace)), "\n")
+	for n, line := range lines {
+		line = strings.TrimFunc(line, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,;"'`, r) })
+		if strings.HasPrefix(line, "#") || ids == nil && len(lines) > 1 && idHeading.MatchString(line) {
+			continue
+		}
+		for word := range strings.FieldsFuncSeq(line, func(r rune) bool { return unicode.IsSpace(r) || len(lines) == 1 && (r == ',' || r == ';') }) {
+			id, err := eventstore.ParseMessageID(strings.Trim(word, `"'`))
+			if err != nil && len(lines) > 1 {
+				return nil, fmt.Errorf("line %d: %w; write one id on each line", n+1, err)
+			} else if err != nil {
+				return nil, err
+			}
+			ids = append(ids, id)
+		}
+	}
+	return ids, nil
+}
+
+// parseJSONIDs parses a sequence of JSON values: ids, objects with a messageId, and arrays of these.
+func parseJSONIDs(text string) (ids []eventstore.MessageID, err error) {
+	var add func(value any) error
+	add = func(value any) (err error) {
+		switch value := value.(type) {
+		case []any:
+			for i := 0; err == nil && i < len(value); i++ {
+				err = add(value[i])
+			}
+			return err
+		case map[string]any:
+			if id, found := value["messageId"]; found {
+				return add(id)
+			}
+			return errors.New("a JSON object has no messageId; from leat reconcile, take --field missing.messageId")
+		}
+		id, err := eventstore.ParseMessageID(fmt.Sprint(value))
+		ids = append(ids, id)
+		return err
+	}
+	decoder := json.NewDecoder(strings.NewReader(text))
+	for decoder.UseNumber(); err == nil; {
+		var value any
+		if err = decoder.Decode(&value); errors.Is(err, io.EOF) {
+			return ids, nil
+		} else if err == nil {
+			err = add(value)
+		}
+	}
+	return nil, err
+}

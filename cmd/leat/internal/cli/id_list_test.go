@@ -1,0 +1,29 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
+)
+
+func TestIDFiles(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{
+		"12\n345\n", "\uFEFF12\r\n\r\n 345\t\r\n", "12\r345", "12, 345\n", "12;345", "12 345", "\xff\xfe1\x002\x00\n\x003\x004\x005\x00",
+		"# orders\nmessageId\n\"12\",\n'345';\n", `["12", 345]`, `{"messageId":"12","state":"acked"}` + "\n" + `{"messageId":"345"}`,
+	} {
+		ids, err := readIDFile(strings.NewReader(text), "-")
+		require.NoError(t, err, "%q", text)
+		require.Equal(t, []eventstore.MessageID{12, 345}, ids, "%q", text)
+	}
+	for text, want := range map[string]string{
+		"12\n1,345\n": "line 2", "id,amount\n12,500\n": "line 1", "12\n1.2E+07": "line 2", "0": "message id", "[12": "EOF", "[null]": "message id",
+		`{"missing":[]}`: "--field missing.messageId",
+	} {
+		_, err := readIDFile(strings.NewReader(text), "-")
+		require.ErrorContains(t, err, want, "%q", text)
+	}
+}

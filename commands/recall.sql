@@ -1,0 +1,125 @@
+-- A recall is a republish that selects messages by their acks or by their ids, or that marks its copies with the header
+-- leat-recall, so that inboxes process them again. These functions select its messages.
+
+-- Returns what a copy needs of the messages of a channel with the given ids, which must be ascending. It omits ids of
+-- other channels, and those whose events have left the log. The result is in no order.
+create function leat_core.arrivals(channel integer, ids bigint[])
+returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz)
+language plpgsql stable rows 1000 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_custom_plan as $$
+#variable_conflict use_column
+declare
+    copies  bigint[]; -- ids that are not the position of an event
+    batches leat.events[];
+    reach   bigint;
+    total   integer;
+begin
+    return query
+    select e.position, e.position, e.routing_key, null::jsonb, e.priority, e.position, e.at
+    from leat.events e
+    where e.position = any ((select ids)::bigint[]) -- the subquery keeps the planner from estimating each id
+      and (e.position between ids[1] and ids[cardinality(ids)] or e.position < 0) -- prunes partitions, as in leat_core.events_in
+      and e.channel_id + 0 = channel and e.kind = 'message.published';
+    get diagnostics total = row_count;
+    if total = cardinality(ids) then
+        return;
+    end if;
+    copies := array(
+        select unnest(ids)
+        except
+        select e.position from leat.events e
+        where e.position = any ((select ids)::bigint[]) and (e.position between ids[1] and ids[cardinality(ids)] or e.position < 0)
+        order by 1);
+
+    -- A copy's event follows its id, nearly always closely. So search further only for the copies that are still missing.
+    foreach reach in array '{64, 4096, 262144, 10000000}'::bigint[] loop
+        exit when copies = '{}';
+        batches := array(
+            select e
+            from unnest((select range_agg(int8range(c.id, c.id + reach)) from unnest(copies) c (id))) r (range)
+            cross join lateral (
+                select e from leat.events e
+                where e.origin_ids is not null and e.position > lower(r.range) and e.position <= upper(r.range)
+                  and (e.position between copies[1] and copies[cardinality(copies)] + reach or e.position < 0)
+                  and e.channel_id + 0 = channel
+                  and copies[width_bucket(e.message_ids[cardinality(e.message_ids)], copies)] >= e.message_ids[1]
+                offset 0
+            ) b (e));
+        return query
+        select i.id, i.origin, coalesce(e.routing_key, i.key), e.headers, e.priority, e.position, e.at
+        from unnest(batches) e
+        cross join lateral rows from (unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (id, origin, key)
+        where copies[width_bucket(i.id, copies)] = i.id;
+        copies := array(
+            select c.id from unnest(copies) c (id)
+            where reach < 4096 or c.id >= coalesce((select b.first_position from leat.log_begin b), 1) -- stop searching for dropped messages
+            except
+            select unnest(e.message_ids) from unnest(batches) e
+            order by 1);
+    end loop;
+end
+$$;
+
+-- Returns the next messages of a recall by acks or by ids, like leat_core.republished. place is the position of the ack,
+-- or else the id. A message whose own event has left the log has no origin.
+create function leat_core.recalled(r leat.republishes, upto bigint, most integer, ids bigint[])
+returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, wanted boolean)
+language plpgsql stable set plan_cache_mode = force_custom_plan as $$
+#variable_conflict use_column
+declare
+    regex text := leat_core.pattern_regex(r.pattern);
+begin
+    return query
+    with chosen as materialized (
+        (select e.position as place, i.id, e.actor, e.at
+        from leat.events e
+        cross join lateral (select unnest(e.message_ids)) i (id)
+        where r.acked_by is not null
+          and e.channel_id = r.source_id and e.position between r.next and upto and e.message_ids is not null
+          and e.kind = 'message.acked' and leat_core.is_actor(e.actor, r.acked_by, true)
+          and (e.position > r.next or i.id > r.after_id)
+          and (r.since is null or e.at >= r.since)
+          and (r.until is null or e.at < r.until)
+          and (r.listed is null or ids[width_bucket(i.id, ids)] = i.id)
+        order by e.position, i.id
+        limit most)
+        union all
+        (select i.id, i.id, null, null
+        from unnest(ids[width_bucket(greatest(r.after_id, r.next - 1), ids) + 1:]) i (id)
+        where r.acked_by is null and i.id <= upto
+        limit most)
+    )
+    select c.place, c.id, a.origin, a.key, a.headers, a.priority, c.actor, c.at,
+        (regex is null or a.id is null or coalesce('.' || nullif(a.key, ''), '') ~ regex)
+            and (r.acked_by is not null or a.id is null or a.position between r.from_position and r.to_position
+                and (r.since is null or a.at >= r.since) and (r.until is null or a.at < r.until))
+    from chosen c
+    full join leat_core.arrivals(r.source_id, array(select o.id from chosen o order by 1)) a on a.id = c.id -- a full join prevents a nested loop plan
+    order by 1, 2;
+end
+$$;
+
+-- Returns, in ascending order, the selected messages that a recall leaves out because it also selects a later copy of
+-- their origin. So a second recall runs a message once, not once for each earlier run. The result is the same whenever
+-- the recall is resumed.
+create function leat_core.superseded(r leat.republishes, ids bigint[]) returns bigint[]
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+begin
+    if r.again is not true or not exists (
+        select from leat.republishes e where e.id <= r.to_position and r.source_id in (e.source_id, e.target_id))
+    then
+        return null;
+    end if;
+    r.next := r.first;
+    r.after_id := 0;
+    return array(
+        select m.id
+        from (
+            select m.id, max(m.id) over (partition by m.origin) as latest
+            from leat_core.republished(r, r.last, null, ids) m
+            where m.wanted and m.origin is not null
+        ) m
+        where m.id < m.latest
+        order by 1);
+end
+$$;

@@ -1,0 +1,141 @@
+package commands_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/commands"
+	"leat/eventstore"
+	"leat/migrations/dbtest"
+)
+
+// ackAs lets each actor take the next message of a queue and ack it.
+func (b broker) ackAs(queue string, actors ...string) (deliveries []commands.Delivery) {
+	b.t.Helper()
+	for _, actor := range actors {
+		d := b.receive(queue, 1)[0]
+		_, err := b.Ack(ctx, commands.SettleRequest{Queue: queue, Actor: actor, Receipts: []string{d.Receipt.String()}})
+		require.NoError(b.t, err)
+		deliveries = append(deliveries, d)
+	}
+	return deliveries
+}
+
+// selected returns the messages of a dry run.
+func (b broker) selected(req commands.RepublishRequest) (all []eventstore.MessageID) {
+	b.t.Helper()
+	req.DryRun, req.Selected = true, func(ids []eventstore.MessageID, _ []commands.SelectedMessage) error {
+		all = append(all, ids...)
+		return nil
+	}
+	done := b.republish(req)
+	require.Len(b.t, all, int(done.Messages))
+	return all
+}
+
+func TestRecallSelects(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("to", commands.Standard, commands.PolicyPatch{})
+	b.exchange("shop", "fanout")
+	b.link("shop", "bills", commands.Match{})
+	b.publish("bills", inTurns(3, 2)...)
+	origins := b.publish("shop", inTurns(200, 2)...) // the event of these copies is far from the first of them
+	dbtest.Age(t, b.pool, 3)
+	var before time.Time
+	require.NoError(t, b.pool.QueryRow(ctx, `select clock_timestamp()`).Scan(&before))
+	var ids []eventstore.MessageID
+	for _, d := range b.ackAs("bills", "v42@a", "v41@a", "team/v42@b", "v42@a", "v4%_", "team/v41@a", "v42@a") {
+		ids = append(ids, d.MessageID)
+	}
+	odd, err := eventstore.ParsePattern("*.1")
+	require.NoError(t, err)
+	for _, c := range []struct {
+		req  commands.RepublishRequest
+		want []int
+	}{
+		{commands.RepublishRequest{AckedBy: "v42@*"}, []int{0, 2, 3, 6}},
+		{commands.RepublishRequest{AckedBy: "v42@*", Since: before}, []int{0, 2, 3, 6}},
+		{commands.RepublishRequest{AckedBy: "v42@*", Until: before}, nil},
+		{commands.RepublishRequest{AckedBy: "v42@*", Pattern: odd}, []int{6}},
+		{commands.RepublishRequest{AckedBy: "v42@*", IDs: ids[1:4]}, []int{2, 3}},
+		{commands.RepublishRequest{AckedBy: "v42@b"}, []int{2}},
+		{commands.RepublishRequest{AckedBy: "team"}, []int{2, 5}},
+		{commands.RepublishRequest{AckedBy: "v42"}, nil},
+		{commands.RepublishRequest{AckedBy: "v4%_"}, []int{4}},
+		{commands.RepublishRequest{IDs: []eventstore.MessageID{ids[5], ids[0], ids[5]}}, []int{0, 5}},
+		{commands.RepublishRequest{IDs: ids, Pattern: odd}, []int{1, 4, 6}},
+		{commands.RepublishRequest{IDs: ids, Since: before}, nil},
+		{commands.RepublishRequest{IDs: ids[:0]}, nil},
+	} {
+		var want []eventstore.MessageID
+		for _, i := range c.want {
+			want = append(want, ids[i])
+		}
+		c.req.Source, c.req.Target = "bills", "to"
+		require.Equal(t, want, b.selected(c.req), "%+v", c.req)
+	}
+	for _, req := range []commands.RepublishRequest{
+		{Source: "bills", IDs: origins[:1]}, {Source: "bills", IDs: []eventstore.MessageID{ids[0], 1<<63 - 1}}, {Source: "shop", AckedBy: "*"},
+	} {
+		req.Target = "to"
+		_, err := b.Republish(ctx, req)
+		require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.InvalidField}, "%+v", req)
+	}
+
+	// An interrupted recall goes on with the same selection, and an erased message stays erased.
+	b.erase(commands.EraseRequest{IDs: ids[3:4]})
+	interrupted, stop := context.WithCancel(ctx)
+	defer stop()
+	first, err := b.Republish(interrupted, commands.RepublishRequest{
+		Source: "bills", Target: "to", AckedBy: "v42@*", IDs: ids[:6], Again: true, Rate: 19, Progress: func(r eventstore.Republish) {
+			if r.Messages > 0 {
+				stop()
+			}
+		},
+	})
+	require.ErrorIs(t, err, context.Canceled)
+	require.EqualValues(t, 1, first.Messages)
+	b.verify()
+	done, err := b.ResumeRepublish(ctx, commands.ResumeRequest{ID: first.ID})
+	require.NoError(t, err)
+	require.Equal(t, [2]int64{2, 1}, [2]int64{done.Messages, done.Gone})
+	require.Equal(t, []eventstore.MessageID{ids[0], ids[2]}, b.origins())
+	b.verify()
+}
+
+// Only a recall marks a message. The mark stays with the copy wherever it fails, and a later recall replaces it.
+func TestRecallMarks(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("graves", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("graves")})
+	recall := func(req commands.RepublishRequest) eventstore.Republish {
+		req.Source, req.Target = "bills", "bills"
+		return b.republish(req)
+	}
+	order := b.publish("bills", commands.Message{Payload: []byte("1"), Headers: []byte(`{"leat-recall": "7", "own": 1}`)})
+	require.JSONEq(t, `{"own": 1}`, string(b.ackAs("bills", "v42")[0].Headers))
+
+	first := recall(commands.RepublishRequest{AckedBy: "v42", Again: true})
+	d := b.receive("bills", 1)[0]
+	require.JSONEq(t, fmt.Sprintf(`{"leat-recall": "%d", "own": 1}`, first.ID), string(d.Headers))
+	require.Equal(t, order[0], d.OriginMessageID)
+	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: commands.SettleRequest{Queue: "bills", Receipts: []string{d.Receipt.String()}}, Action: "deadLetter"})
+	require.NoError(t, err)
+	require.Equal(t, first.ID.String(), api.RecallOf(b.receive("graves", 1)[0].Headers))
+
+	recall(commands.RepublishRequest{IDs: []eventstore.MessageID{d.MessageID}})
+	require.JSONEq(t, `{"own": 1}`, string(b.ackAs("bills", "v43")[0].Headers))
+
+	second := recall(commands.RepublishRequest{Again: true})
+	require.EqualValues(t, 1, second.Messages, "the order and its two copies are run once")
+	require.Equal(t, second.ID.String(), api.RecallOf(b.ackAs("bills", "v44")[0].Headers))
+	b.verify()
+}

@@ -1,0 +1,88 @@
+package queries
+
+import (
+	"context"
+	"math"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// EffectCounts counts the messages that name given messages as their cause. It leaves out corrections, which repeat the
+// causes of the dead letters that they replace.
+type EffectCounts struct {
+	ByChannel map[string]int64 // by the channel to which they were published; an effect counts for each of its given causes
+	Behind    bool             // the newest effects are missing, because the "causes" projection lags too far
+
+	q   *Queries
+	log *liveEffectLog
+}
+
+// CountEffects returns empty counts.
+func (q *Queries) CountEffects() *EffectCounts {
+	return &EffectCounts{ByChannel: map[string]int64{}, q: q}
+}
+
+// Add counts the effects of more messages, as far as they existed at the first call. It sorts ids.
+func (c *EffectCounts) Add(ctx context.Context, ids []eventstore.MessageID) (err error) {
+	if len(ids) == 0 {
+		return nil
+	}
+	if c.log == nil {
+		err = c.open(ctx)
+	}
+	if slices.Sort(ids); err == nil {
+		err = c.add(ctx, ids)
+	}
+	return wrap(err, "count the effects of messages")
+}
+
+func (c *EffectCounts) open(ctx context.Context) (err error) {
+	var (
+		h     horizon
+		begin eventstore.Position
+	)
+	if _, h.Seen, _, err = c.q.now(ctx); err != nil {
+		return err
+	}
+	end := h.Seen
+	if err := c.q.limitToIndex(ctx, &h); err != nil {
+		return err
+	}
+	if err := c.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
+		return err
+	}
+	c.Behind = h.Seen < end
+	c.log, err = newLiveEffectLog(ctx, c.q, reach{begin, h.Seen}, h.Seen)
+	return err
+}
+
+func (c *EffectCounts) add(ctx context.Context, ids []eventstore.MessageID) error {
+	claims, err := c.log.causes(ctx, ids, math.MaxInt32)
+	if err != nil || len(claims) == 0 {
+		return err
+	}
+	causes, positions := make(map[eventstore.Position]int64, len(claims)), make([]eventstore.Position, len(claims))
+	for i, claim := range claims {
+		positions[i] = eventstore.Position(claim.effect)
+		causes[positions[i]]++
+	}
+	slices.Sort(positions)
+	counts := map[eventstore.ChannelID]int64{}
+	err = c.log.arrivalsAt(ctx, slices.Compact(positions), false, func(e *Event) {
+		if arrivalDataOf(e).Corrects == 0 {
+			counts[e.ChannelID] += causes[e.Position]
+		}
+	})
+	if err != nil {
+		return err
+	}
+	for id, n := range counts {
+		channel, err := c.log.channelOf(ctx, &arrival{channelID: id})
+		if err != nil {
+			return err
+		}
+		c.ByChannel[channel.name] += n
+	}
+	return nil
+}
