@@ -59,7 +59,7 @@ var configurationQuery = []parameter{
 }
 
 var planConfigurationDoc = operation{
-	id: "planConfiguration", summary: "Compare a configuration with what is declared now",
+	id: "planConfiguration", summary: "Compare a configuration with what is declared now", safe: true,
 	about: "Without a body, this is the configuration that was applied last: so the plan shows what was changed by hand since. " +
 		"Who may configure channels may plan changes of them and of their links, without prune.",
 	bodies:    configurationBodies,

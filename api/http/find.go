@@ -10,7 +10,7 @@ import (
 )
 
 var findDoc = operation{
-	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first",
+	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", safe: true,
 	about:  "A search by routingKey or dedupId uses an index, and covers the whole log. Any other scans the log from its end, where a million messages take some seconds.",
 	bodies: takes[api.FindRequest](),
 	responses: []response{

@@ -49,7 +49,7 @@ func (s *server) seal(c *call) error {
 }
 
 var verifyLogDoc = operation{
-	id: "verifyLog", summary: "Compare the log with its seals, in pages",
+	id: "verifyLog", summary: "Compare the log with its seals, in pages", safe: true,
 	about: "Each page checks that every seal continues the seal before, and that the events are those that were sealed. " +
 		"Follow nextCursor to the end of the chain.",
 	bodies: mayTake[struct{}](),

@@ -40,7 +40,7 @@ func (s *server) refuse(c *call, err error) {
 func (s *server) problem(c *call, err error) (*api.Problem, time.Duration) {
 	p, retryAfter := s.refusals.Problem(err, c.r.URL.EscapedPath(), requestID(c.r), whoOf(c.r)...)
 	switch {
-	case c.r.Method == http.MethodGet, c.r.Method == http.MethodHead, c.actor == "": // nothing was written: a read, or no handler has run
+	case c.r.Method == http.MethodGet, c.r.Method == http.MethodHead, c.op.safe, c.actor == "": // nothing was written: a read, or no handler has run
 		p.Uncertain = false
 	case p.Code == eventstore.Internal, c.wrote && p.Status >= http.StatusInternalServerError:
 		p.Uncertain = true

@@ -32,6 +32,7 @@ func (s *server) republish(c *call) error {
 	if err := c.decode(&wire); err != nil {
 		return err
 	}
+	c.op.safe = wire.DryRun
 	if err := s.allowRepublish(c, s.allow, wire.Source, wire.Target); err != nil {
 		return err
 	}

@@ -30,6 +30,7 @@ type operation struct {
 	about     string // further text after the summary
 	hot       bool   // requests are logged at debug level
 	reads     bool   // the route returns messages without consuming them
+	safe      bool   // the request changes nothing, although its method is POST
 	shared    bool   // responses depend only on the user's rights, and may be cached (server.share)
 	socket    bool   // the route serves WebSockets, and also sends refusals over them
 	query     []parameter

@@ -115,7 +115,7 @@ func holderOf(h *eventstore.Holder) *api.Holder {
 }
 
 var verifyDoc = operation{
-	id: "verifyProjections", summary: "Compare the queue views with the log, message by message",
+	id: "verifyProjections", summary: "Compare the queue views with the log, message by message", safe: true,
 	bodies: mayTake[struct{}](),
 	query: []parameter{
 		query[bool]("fromCheckpoint", "compare only the events since the last checkpoint of the queue views; default false"),
