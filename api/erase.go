@@ -20,6 +20,15 @@ type EraseRequest struct {
 	WithEffects bool `json:"withEffects,omitempty" doc:"whether to erase the messages that the selected ones have caused too, directly or not"`
 
 	Archived []ArchivedMessage `json:"archived,omitempty" doc:"what leat erase --archive has found in an archive for the same request; they are erased or counted with the others"`
+	Residues []Residue         `json:"residues,omitempty" doc:"instead of a selection, from leat erase --archive: what erased messages that only an archive has may have left in the log"`
+}
+
+// Residue is a link from a message that retention has dropped to state that the log may still have.
+type Residue struct {
+	Kind    string `json:"kind" enum:"key,offset,producer,seq,schedule"`
+	Channel string `json:"channel"`
+	Name    string `json:"name,omitempty" doc:"the routing key, producer id, Stream-Seq value or schedule"`
+	Number  int64  `json:"number,omitempty" doc:"the offset, or the id of the message that the schedule has published"`
 }
 
 // ArchivedMessage is a published message that an archive has, and that the log may have dropped.
@@ -32,7 +41,7 @@ type ArchivedMessage struct {
 // Erasure is the result of an EraseRequest, or its progress.
 type Erasure struct {
 	Messages int64           `json:"messages" doc:"published messages whose payloads and headers are gone; for a dry run, messages that would be erased"`
-	Archived int64           `json:"archived,omitempty" doc:"further messages that only an archive has: those of the request, or in a dry run those of the continuous archive"`
+	Archived int64           `json:"archived,omitempty" doc:"further messages that only an archive has: those of the request, or else those of the continuous archive"`
 	Purged   int64           `json:"purged" doc:"messages that were removed from queues, copies included"`
 	Next     domain.Position `json:"next" doc:"messages before this position of the log are done"`
 	End      domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
@@ -46,7 +55,7 @@ type Erasure struct {
 type ErasureEffects struct {
 	Count    int64           `json:"count" doc:"with withEffects, they are among the messages of the erasure, or its archived ones"`
 	Messages []ErasureEffect `json:"messages" nullable:"false" doc:"the first 1000"`
-	Complete bool            `json:"complete" doc:"false: there may be more, because a dry run without withEffects stops at about 10,000, or the projection causes is far behind"`
+	Complete bool            `json:"complete" doc:"false: there may be more, because a dry run without withEffects stops at about 10,000, the projection causes is far behind, or the archive could not be searched"`
 }
 
 // ErasureEffect is a published message caused by one that is selected for erasure.

@@ -48,9 +48,10 @@ type EraseRequest struct {
 	// Archived lists the messages that an archive search found for the same request. They are erased or counted with
 	// the others.
 	Archived []ArchivedMessage
-	// FindArchived is called to search the archive if a dry run leaves the Archived field unset. If FindArchived is
-	// nil, such a dry run covers only the log.
+	// FindArchived searches the archive if the Archived field is unset. Without it, the result covers only the log.
 	FindArchived func(ctx context.Context) (found []ArchivedMessage, truncated bool, err error)
+	// Residues selects no messages, but what those in an archive have left in the log. It excludes all other selectors.
+	Residues []erasure.Residue
 }
 
 // Erasure says what an erasure has done so far.
@@ -153,6 +154,7 @@ type eraseJob struct {
 	queued   int64                         // the id in leat.archive_erasures; 0: there is none
 	effects  effectList
 	archived archivedMessages
+	residues []erasure.Residue // with channel IDs in place of names
 	eraseFindings
 }
 
@@ -173,6 +175,9 @@ func (j *eraseJob) begin(ctx context.Context) error {
 	}
 	for _, id := range j.scope { // select by name as well as ID, because logged configurations use channel names
 		j.selection.Channels = append(j.selection.Channels, subjectName(id), j.Channel)
+	}
+	if err := j.resolveResidues(ctx); err != nil {
+		return err
 	}
 	if j.IDs == nil { // wait for open transactions, or the search could miss messages that commit late
 		if _, err := eventstore.New(j.env.Pool).Settle(ctx, j.done.End, time.Time{}, eventstore.SettlePatience); err != nil {
@@ -313,6 +318,10 @@ func (req *EraseRequest) check() error {
 	}
 	others := req.RoutingKey != nil || len(req.Headers) > 0
 	switch {
+	case len(req.Residues) > 0 && (others || req.IDs != nil || req.Channel != "" || req.Archived != nil):
+		return eventstore.NewError(eventstore.InvalidRequest, "The request has residues, so it must not select messages.")
+	case len(req.Residues) > 0:
+		req.IDs, req.LogOnly, req.FindArchived = []eventstore.MessageID{}, true, nil
 	case req.IDs == nil && !others:
 		return eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by messageIds, routingKey, withoutKey or headers.")
 	case req.IDs != nil && (others || req.Channel != ""):
@@ -325,6 +334,13 @@ func (req *EraseRequest) check() error {
 	for i, id := range req.IDs {
 		if id <= 0 {
 			f.Invalid(i, "messageIds", "must be greater than 0")
+		}
+	}
+	known := erasure.NewSubject(erasure.Selection{})
+	for i, r := range req.Residues {
+		f.Text(i, "residues", r.Channel+r.Name, 64<<10)
+		if !known.AddResidue(r) || r.Name == "" && r.Kind != "offset" {
+			f.Invalid(i, "residues", "must have a known kind, and a name unless it is an offset")
 		}
 	}
 	for i, m := range req.Archived {

@@ -216,8 +216,8 @@ end
 $$;
 
 -- Returns the other events in [low, high) that may contain data from the messages; erasure.Subject makes the final
--- decision. ids lists the messages and their copies, channels their channels, keys their routing keys, and producers
--- their producer IDs.
+-- decision. ids lists the messages and their copies, channels their channels (null: unknown), keys their routing keys,
+-- and producers their producer IDs.
 -- kinds: personal - arrives + fails + message.redriven + schedule.advanced
 create function leat_core.echoes_of(ids bigint[], channels integer[], keys text[], producers text[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
@@ -257,7 +257,7 @@ begin
         'schedule.declared', 'config.applied', 'catalog.snapshot']::leat.event_kind[], low - 1, high - 1) e
     where case
         when e.routing_key is not null then e.routing_key = any (keys)
-        when e.kind in ('stream.indexed', 'point.altered') then coalesce(e.channel_id = any (channels), false) and not e.data ? 'spentVersions'
+        when e.kind in ('stream.indexed', 'point.altered') then (channels is null or e.channel_id = any (channels)) and not e.data ? 'spentVersions'
         when e.kind = 'catalog.snapshot' then e.data ->> 'table' in ('schedules', 'configuration', 'stream_producers')
         else e.kind in ('mirror.skipped', 'schedule.declared', 'config.applied') end
     union all
@@ -266,7 +266,7 @@ begin
     where wanted @> (e.data ->> 'message_id')::bigint
     union all
     select e.position
-    from leat_core.rare_log('{producer.advanced}', low - 1, high - 1, coalesce(channels, '{}')) e
+    from leat_core.rare_log('{producer.advanced}', low - 1, high - 1, channels) e
     where producers <> '{}' and e.data ->> 'producer' = any (array_remove(producers, ''));
     -- Search for projection errors only if there is a custom projection: the errors of the built-in ones contain no
     -- message data.

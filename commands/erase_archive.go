@@ -25,7 +25,7 @@ type archivedMessages struct {
 
 func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
 	found := j.Archived
-	if j.DryRun && found == nil && j.FindArchived != nil && j.From <= j.done.End && (j.Channel == "" || j.scope != nil) {
+	if found == nil && j.FindArchived != nil && j.From <= j.done.End && (j.Channel == "" || j.scope != nil) {
 		if found, j.effects.cut, err = j.FindArchived(ctx); err != nil {
 			return err
 		}
@@ -33,11 +33,30 @@ func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
 	a := &j.archived
 	a.unseen, a.effects = map[eventstore.MessageID]bool{}, map[eventstore.MessageID]string{}
 	for _, m := range found {
-		if m.Effect {
+		if m.Effect && (j.DryRun || j.WithEffects) {
 			a.effects[m.MessageID] = m.Channel
 		}
 		if !m.Effect || j.WithEffects {
 			a.left, a.unseen[m.MessageID] = append(a.left, m.MessageID), true
+		}
+	}
+	return nil
+}
+
+// resolveResidues finds the channels of the request's residues.
+func (j *eraseJob) resolveResidues(ctx context.Context) error {
+	channels := map[string][]eventstore.ChannelID{}
+	for _, r := range j.Residues {
+		ids, known := channels[r.Channel]
+		if !known {
+			if err := stmt.QueryRow(ctx, j.env.Pool, eraseScopeSQL, []any{r.Channel}, &ids); err != nil {
+				return err
+			}
+			channels[r.Channel] = ids
+		}
+		for _, id := range ids {
+			r.Channel = subjectName(id)
+			j.residues = append(j.residues, r)
 		}
 	}
 	return nil

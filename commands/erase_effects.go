@@ -13,7 +13,7 @@ import (
 type ErasureEffects struct {
 	Count    int64
 	Messages []ErasureEffect // the first 1000
-	Complete bool            // false if a dry run without WithEffects stopped early, so there may be more
+	Complete bool            // false if the search of the log or the archive stopped early, so there may be more
 }
 
 // ErasureEffect is a published message that was caused by a selected one.
@@ -121,7 +121,7 @@ func (j *eraseJob) listEffects(ctx context.Context) (*ErasureEffects, error) {
 		}
 		list.Messages = append(list.Messages, ErasureEffect{id, name})
 	}
-	if list.Count == 0 && list.Complete {
+	if list.Count == 0 && (list.Complete || !j.DryRun && !j.WithEffects) {
 		list = nil
 	}
 	return list, nil

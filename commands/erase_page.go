@@ -146,7 +146,7 @@ func (p *erasurePage) load(ctx context.Context) error {
 			k := erasure.Key{Channel: e.Channel, Name: *e.RoutingKey}
 			return keys[k] || p.selection.SelectsKey(k)
 		}
-		return e.Kind != string(eventstore.ProducerAdvanced) || p.survey.blamed != nil
+		return e.Kind != string(eventstore.ProducerAdvanced) || p.survey.blamed != nil || p.job.residues != nil
 	})
 	if err != nil {
 		return err
@@ -233,7 +233,7 @@ func (p *erasurePage) keys(ctx context.Context) ([]erasedKey, error) {
 	}
 	all, needed := []erasedKey{}, p.subject.SealedKeys()
 	for k := range keys {
-		all = append(all, erasedKey{Key: k, Selected: p.selection.SelectsKey(k), Erased: p.survey.perKey[k]})
+		all = append(all, erasedKey{Key: k, Selected: p.selection.SelectsKey(k) || p.job.residues != nil, Erased: p.survey.perKey[k]})
 	}
 	var k erasure.Key
 	rows, _ := p.tx.Query(ctx, keysInHistorySQL, jsonOf(all), p.streamed())

@@ -27,6 +27,9 @@ func (j *eraseJob) newReader(db stmt.Querier, last bool) eraseReader {
 		r.selection = j.selection
 	}
 	r.subject = erasure.NewSubject(r.selection)
+	for _, residue := range j.residues {
+		r.subject.AddResidue(residue)
+	}
 	return r
 }
 
@@ -50,7 +53,7 @@ func (r *eraseReader) messages() (ids []eventstore.MessageID, channels []eventst
 		_, found := slices.BinarySearch(ids, id)
 		return found
 	})
-	if len(dropped) > 0 {
+	if len(dropped)+len(r.job.residues) > 0 {
 		return slices.Concat(ids, dropped), nil, dropped
 	}
 	slices.Sort(channels)

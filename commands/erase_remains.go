@@ -26,6 +26,9 @@ func (f *eraseFindings) note(p *erasurePage) {
 	f.sealed, f.schedules = union(f.sealed, p.plan.Sealed), union(f.schedules, p.plan.Live)
 	f.channels, f.unsalted = union(f.channels, channels), f.unsalted || p.unsalted
 	f.edited = append(f.edited, p.edited()...)
+	if p.job.residues != nil { // a key may have been in a read model alone, whose range begins at 0
+		f.edited = append(f.edited, 0)
+	}
 }
 
 func union[T cmp.Ordered](a, b []T) []T {

@@ -30,7 +30,7 @@ func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) 
 		}
 		return nil
 	})
-	if err == nil {
+	if selection.To = state.To; err == nil { // later files may be those of another database, whose IDs mean other messages
 		plan, err = q.archive.PlanErasure(ctx, selection)
 	}
 	return plan, "", err

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"time"
 
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore/archive"
+	"leat/eventstore/erasure"
 )
 
 var eraseDoc = operation{
@@ -15,7 +17,7 @@ var eraseDoc = operation{
 	about: "Erases payloads, headers, routing keys, dedup ids and failure reasons, with all copies in all queues and streams. A message that waits in a queue is removed from it. " +
 		"The log keeps the events of the messages. A message.erased event names the user that erased them. Seals and " +
 		"proofs stay valid. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
-		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and its dry run includes them. Other archives are erased by leat archive.",
+		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and includes them in its result. Other archives are erased by leat archive.",
 	bodies: takes[api.EraseRequest](),
 	responses: []response{
 		gives[api.Erasure](http.StatusOK, "The messages are erased."),
@@ -46,21 +48,19 @@ func (s *server) erase(c *call) error {
 	for _, m := range wire.Archived {
 		req.Archived = append(req.Archived, commands.ArchivedMessage(m))
 	}
+	for _, r := range wire.Residues {
+		req.Residues = append(req.Residues, erasure.Residue(r))
+	}
 	var unread string
 	req.FindArchived = func(ctx context.Context) (found []commands.ArchivedMessage, truncated bool, err error) {
-		var plan *archive.ErasurePlan
-		if plan, unread, err = s.Queries.PlanErasure(ctx, archiveSelection(&req)); err != nil {
-			return nil, false, err
-		}
-		for _, m := range plan.Messages {
-			found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
-		}
-		return found, plan.Truncated, nil
+		found, truncated, unread, err = s.findArchived(ctx, &req)
+		return found, truncated, err
 	}
+	c.op.safe = req.DryRun
 	return inSteps(c, erasureOf, func(progress func(commands.Erasure)) (commands.Erasure, error) {
 		req.Progress = progress
 		result, err := s.Commands.Erase(c.ctx(), req)
-		if unread != "" {
+		if unread != "" && req.DryRun {
 			detail := "The erasure also reaches the messages that only " + unread + " has, which this broker has not counted. " +
 				"leat erase --dry-run --archive counts them."
 			result.Remains = &commands.Remains{Places: []commands.Remnant{{Kind: "archive", Name: unread, Detail: detail}}}
@@ -69,12 +69,34 @@ func (s *server) erase(c *call) error {
 	})
 }
 
-func archiveSelection(req *commands.EraseRequest) archive.Selection {
+// archiveSearchTimeout is how long an erasure in the log waits for the search of the archive.
+const archiveSearchTimeout = 20 * time.Second
+
+// findArchived plans an erasure in the continuous archive, for a dry run and a real run alike. A slow or unreachable archive
+// does not hold up the real run: its list of effects is then incomplete, and the archiver erases the rest.
+func (s *server) findArchived(ctx context.Context, req *commands.EraseRequest) (found []commands.ArchivedMessage, truncated bool, unread string, err error) {
+	if !req.DryRun {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, archiveSearchTimeout)
+		defer cancel()
+	}
 	selection := archive.Selection{MessageIDs: req.IDs, Channel: req.Channel, RoutingKey: req.RoutingKey, Headers: req.Headers, WithEffects: req.WithEffects}
 	if req.WithoutKey {
 		selection.RoutingKey = new("")
 	}
-	return selection
+	plan, unread, err := s.Queries.PlanErasure(ctx, selection)
+	if err != nil && req.DryRun {
+		return nil, false, "", err
+	} else if err != nil {
+		s.Logger.WarnContext(ctx, "an erasure leaves the search of the archive to the archiver", "error", err)
+		return nil, true, "", nil
+	}
+	for _, m := range plan.Messages {
+		if !m.Foreign {
+			found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
+		}
+	}
+	return found, plan.Truncated || unread != "" && req.WithEffects, unread, nil
 }
 
 func erasureOf(e commands.Erasure) api.Erasure {

@@ -3,10 +3,8 @@ package server
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"io"
 	"iter"
-	"math"
 	"slices"
 
 	"leat/api"
@@ -78,6 +76,18 @@ func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from events
 	}
 }
 
+func (s logSource) Published(ctx context.Context, positions []eventstore.Position, visit func(*api.Event)) (eventstore.Position, error) {
+	log, err := (&eventstore.Retention{Store: s.store}).State(ctx)
+	for i := 0; err == nil && i < len(positions); i++ {
+		var found []queries.Event
+		found, _, err = s.queries.Events(ctx, queries.EventsFilter{From: positions[i], To: positions[i], Kept: positions[i] < log.Begin})
+		if len(found) > 0 && found[0].Kind == eventstore.MessagePublished {
+			visit(new(httpapi.EventOf(&found[0])))
+		}
+	}
+	return log.Begin, err
+}
+
 func (s logSource) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
 	spans, err := s.store.Transactions(ctx, from, to)
 	return append([][2]eventstore.Position{}, spans...), err // never nil, which would mean that transaction boundaries are unknown
@@ -92,19 +102,19 @@ func (s logSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return err
 }
 
-func (s logSource) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, keys []erasure.Key) error {
+// Erase gets no keys, because EraseResidues has erased them.
+func (s logSource) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, _ []erasure.Key) error {
 	for some := range slices.Chunk(ids, commands.MaxMessageIDs) {
 		if _, err := s.commands.Erase(ctx, commands.EraseRequest{IDs: some, Actor: actor, Reason: reason, LogOnly: true}); err != nil {
 			return err
 		}
 	}
-	for _, k := range keys { // erase only the keys: a From beyond the log's end selects no message
-		request := commands.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: math.MaxInt64 / 2, Actor: actor, Reason: reason, LogOnly: true}
-		if _, err := s.commands.Erase(ctx, request); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
-			return err
-		}
-	}
 	return nil
+}
+
+func (s logSource) EraseResidues(ctx context.Context, actor, reason string, residues []erasure.Residue) error {
+	_, err := s.commands.Erase(ctx, commands.EraseRequest{Residues: residues, Actor: actor, Reason: reason})
+	return err
 }
 
 func (s logSource) NoteRewrites(ctx context.Context, rewrites json.RawMessage) error {

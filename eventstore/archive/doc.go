@@ -27,8 +27,13 @@
 //
 // A Follower repeats runs within a broker, and keeps its progress in leat.archiver, for which retention waits. Retention
 // also waits until the Follower has read the files of the events that it is about to drop (follower_check.go). A damaged file is
-// copied from the log again (damage.go), an unlisted one is deleted only if its events are elsewhere (sweep.go), and a copy of
-// the database does not write (owner.go).
+// copied from the log again (damage.go), and an unlisted one is deleted only if its events are elsewhere (sweep.go).
+//
+// # Ownership
+//
+// The manifest names the database that may write, so the rule holds under any name of the location. Each writer passes a guard
+// before it takes the lock, and again once it has it (owner.go). The guard also compares the log with the files, which stops a
+// clone that has its original's ID, and keeps retention from trusting what such a clone has written (TestCopiesAgainstModel).
 //
 // # Lookups
 //
@@ -43,8 +48,8 @@
 //	plan (select, add relatives and effects) ─▶ the log records the messages ─▶ plan the edits ─▶ rewrite each file once
 //
 // A Follower and an Eraser both do that in a session, which finds events by the indexes and downloads no file twice
-// (TestFiltersSpareFiles). A damaged file stops only the erasures whose searches lead to it (TestErasureBesideADamagedFile). See
-// erase_plan.go, erase_requests.go, erase_session.go, erase_dropped.go and eraser.go.
+// (TestFiltersSpareFiles). A damaged file stops only the erasures whose searches lead to it (TestErasureBesideADamagedFile). Package
+// erasure has the whole path, file by file.
 //
 // # Restore
 //

@@ -5,12 +5,12 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"strconv"
-	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/erasure"
@@ -100,16 +100,6 @@ func isBlank(e *wire.Event) bool {
 		e.Kind == string(eventstore.ScheduleDeclared) && bytes.Contains(e.Data, []byte(`{"leat-erased": true}`))
 }
 
-func erasuresOf(events []wire.Event) (*erasures, error) {
-	x := newErasures()
-	for i := range events {
-		if err := x.note(&events[i]); err != nil {
-			return nil, err
-		}
-	}
-	return x, nil
-}
-
 // ids returns the messages in ascending order.
 func (x *erasures) ids() []eventstore.MessageID { return slices.Sorted(maps.Keys(x.messages)) }
 
@@ -128,48 +118,25 @@ type Leftovers struct {
 	Copies []eventstore.MessageID // copies of the erased messages, whose failures may still be in the statistics
 
 	Unsigned bool // the broker has no signing key, so the archive no longer passes signature verification
+
+	residues []erasure.Residue // they include Keys
 }
 
-// Erased is what an archive records as erased.
-type Erased struct {
-	Messages  map[eventstore.MessageID]time.Time // erased messages with their event times, which distinguish them from another log's
-	Schedules map[eventstore.Position]time.Time  // erased schedule.declared events, with their times
+// residueSource is an ErasingSource that also follows residues. It returns errors.ErrUnsupported if the broker is too old.
+type residueSource interface {
+	EraseResidues(ctx context.Context, actor, reason string, residues []erasure.Residue) error
 }
 
-// ReadErased returns what an archive records as erased. A database restored from an earlier backup may still contain
-// that data.
-func ReadErased(dir string) (Erased, error) {
-	all := Erased{map[eventstore.MessageID]time.Time{}, map[eventstore.Position]time.Time{}}
-	r, err := NewReader(context.Background(), dir)
-	if err == nil {
-		err = r.Pin(context.Background())
-	}
-	if err != nil {
-		return all, err
-	}
-	return all, r.Read(context.Background(), all.read)
-}
-
-func (all Erased) read(s *Snapshot) error {
-	x := newErasures() // erasures not yet applied to the files
-	note := func(stored *wire.Event) (bool, error) {
-		e := new(*stored)
-		_, err := x.apply(e, false)
-		if isBlank(e) && e.Kind == string(eventstore.MessagePublished) {
-			all.Messages[eventstore.MessageID(e.Position)] = e.At
-		} else if isBlank(e) {
-			all.Schedules[e.Position] = e.At
-		}
-		return true, err
-	}
-	err := s.each(search{low: s.Erased + 1, high: s.Last, may: (*keys).mayErase}, func(e *wire.Event) (bool, error) { return true, x.note(e) })
-	for _, p := range x.positions() {
-		if err == nil {
-			err = s.each(search{low: p, high: p, may: func(*keys) bool { return true }}, note)
+// erase erases the leftovers in the log.
+func (left Leftovers) erase(ctx context.Context, log ErasingSource, actor, reason string) error {
+	if source, ok := log.(residueSource); ok {
+		for some := range slices.Chunk(left.residues, 5000) {
+			if err := source.EraseResidues(ctx, actor, reason, some); err == nil {
+				left.Keys = nil
+			} else if !errors.Is(err, errors.ErrUnsupported) {
+				return err
+			}
 		}
 	}
-	if err != nil {
-		return err
-	}
-	return s.each(search{high: s.Last, may: func(k *keys) bool { return k.Blanks || !k.detailed() }}, note)
+	return log.Erase(ctx, actor, reason, left.Copies, left.Keys)
 }

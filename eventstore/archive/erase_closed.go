@@ -60,16 +60,28 @@ func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, e
 	if err := w.reader.Read(ctx, func(s *Snapshot) error { return w.verify(s, ends) }); err != nil {
 		return false, err
 	}
-	return w.check(ctx)
+	return w.check(ctx, &guard{from: from, erasing: true})
 }
 
-// shareChannel checks that the log and the archive have a channel in common, by comparing declaration timestamps.
+// checkSameLog checks that the log and the archive have a channel in common, by comparing declaration timestamps.
 // Unlike events and their digests, these survive retention and restores.
-func shareChannel(ctx context.Context, from Source, dir storage.Store, declared map[int64]bool) error {
-	if shared, err := sharesChannel(ctx, from, declared); shared || err != nil {
+func (w *session) checkSameLog(ctx context.Context) error {
+	declared := map[int64]bool{}
+	err := w.read(ctx, func(s *Snapshot) error {
+		return s.each(search{high: s.Last, may: func(k *keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
+			for _, at := range declarationsOf(e) {
+				declared[at] = true
+			}
+			return true, nil
+		})
+	})
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s is the archive of another log: if its broker is gone, restore it with leat restore, and erase there", dir)
+	if shared, err := sharesChannel(ctx, w.from, declared); shared || err != nil {
+		return err
+	}
+	return fmt.Errorf("%s is the archive of another log: if its broker is gone, restore it with leat restore, and erase there", w.dir)
 }
 
 func sharesChannel(ctx context.Context, from Source, declared map[int64]bool) (bool, error) {
@@ -112,7 +124,7 @@ func declarationsOf(e *wire.Event) (times []int64) {
 // to. It also completes an interrupted call. The log's other erasures do not apply, because the log may have diverged
 // from the archive. Each rewritten file gets a receipt.
 func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
-	err = edit(ctx, from, dir, func(dir storage.Store, m *Manifest) error {
+	err = (&guard{from: from, erasing: true}).edit(ctx, dir, func(dir storage.Store, m *Manifest) error {
 		w := m.session(from, dir)
 		defer w.close()
 		left, err = w.eraseClosed(ctx, from, ids, &r)

@@ -45,6 +45,9 @@ func (w *session) planDropped(
 	plan := s.Plan(nil)
 	x.add(plan.Edits, dropped)
 	left.Sealed = plan.Sealed
+	// If no later event needs an edit, the log has nothing left of these messages but the lanes of their keys.
+	later := dropped >= w.m.last() || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
+	left.residues = slices.DeleteFunc(s.Residues(dropped), func(r erasure.Residue) bool { return !later && r.Kind != "key" })
 	listed := map[erasure.Key]bool{}
 	for _, m := range s.Messages() {
 		if eventstore.Position(m.ID) > dropped {

@@ -32,9 +32,8 @@ type PlannedMessage struct {
 	MessageID eventstore.MessageID
 	Channel   string
 	Effect    bool // caused by a selected message; erased only with Selection.WithEffects
-	// Only Eraser.Plan sets Lost and Foreign.
-	Lost    bool // the message is not in the log
-	Foreign bool // the log may have reused this message's ID, so do not erase by that ID in the log
+	Lost      bool // the message is not in the log; only Eraser.Plan sets it
+	Foreign   bool // do not erase this ID in the log: it may be another message's, or another database may have selected it
 
 	at time.Time
 }
@@ -55,7 +54,15 @@ func (r *Reader) planErasure(ctx context.Context, selection Selection, list bool
 	}
 	err = r.Read(ctx, func(s *Snapshot) error {
 		plan = &ErasurePlan{selection: selection}
-		return plan.extend(s, s.Last, s.erasing, list)
+		last := min(s.Last, cmp.Or(selection.To, s.Last))
+		if err := plan.extend(s, last, s.erasing, list); err != nil {
+			return err
+		}
+		for i, m := range plan.Messages {
+			_, interrupted := slices.BinarySearch(s.erasing, m.MessageID)
+			plan.Messages[i].Foreign = interrupted || eventstore.Position(m.MessageID) > last
+		}
+		return nil
 	})
 	return plan, err
 }

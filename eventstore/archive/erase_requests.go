@@ -20,7 +20,7 @@ import (
 // file changes, because after an interruption that record is the only way to find the messages.
 type batch struct {
 	*session
-	log      ErasingSource
+	log      ErasingSource // nil if the source cannot erase; the caller then gets the Leftovers
 	requests []*request
 	since    eventstore.Position // the archive's last position before this batch archived new events
 	dropped  eventstore.Position
@@ -127,15 +127,15 @@ func (b *batch) record(ctx context.Context, r *request) error {
 			ids = append(ids, m.MessageID)
 		}
 	}
-	return b.eraseInLog(ctx, r, ids, nil)
+	return b.eraseInLog(ctx, r, Leftovers{Copies: ids})
 }
 
 // eraseInLog erases messages in the log, and waits until the erasure is visible to readers.
-func (b *batch) eraseInLog(ctx context.Context, r *request, ids []eventstore.MessageID, keys []erasure.Key) error {
-	if len(ids)+len(keys) == 0 {
+func (b *batch) eraseInLog(ctx context.Context, r *request, left Leftovers) error {
+	if len(left.Copies)+len(left.residues) == 0 || b.log == nil {
 		return nil
 	}
-	if err := b.log.Erase(ctx, r.Actor, r.Reason, ids, keys); err != nil {
+	if err := left.erase(ctx, b.log, r.Actor, r.Reason); err != nil {
 		return err
 	}
 	return b.seal(ctx)
@@ -165,7 +165,7 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 		if r.left, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure()); err != nil {
 			return err
 		}
-		if err := b.eraseInLog(ctx, r, r.left.Copies, r.left.Keys); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
+		if err := b.eraseInLog(ctx, r, r.left); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
 			return err
 		}
 		for _, id := range r.left.Copies {

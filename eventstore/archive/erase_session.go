@@ -8,7 +8,6 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
-	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
 
@@ -54,7 +53,12 @@ func (s *Snapshot) keep(p eventstore.Position) {
 // other data that matches the selection: occurrences of the routing key, and former schedules.
 func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
 	err = edit(ctx, from, dir, func(dir storage.Store, m *Manifest) error {
-		left, err = m.eraseSelected(ctx, from, dir, m.last(), r.erasure())
+		b, selected := m.batch(from, dir, m.last()), &request{Selection: r}
+		defer b.close()
+		if b.dropped, err = lastDropped(ctx, from); err == nil {
+			err = b.apply(ctx, []*request{selected}, nil)
+		}
+		left = selected.left
 		return err
 	})
 	return left, err
@@ -63,12 +67,7 @@ func Erase(ctx context.Context, from Source, dir string, r Selection) (left Left
 // erase applies the erasures of the log to the files of the archive. since is the last position of the
 // archive before this run.
 func (m *Manifest) erase(ctx context.Context, from Source, dir storage.Store, since eventstore.Position) error {
-	log, erasing := from.(ErasingSource)
-	if !erasing {
-		_, err := m.eraseSelected(ctx, from, dir, since, erasure.Selection{})
-		return err
-	}
-	b := &batch{session: m.session(from, dir), log: log, since: since}
+	b := m.batch(from, dir, since)
 	defer b.close()
 	events, last, err := b.pending(ctx, since)
 	if err != nil {
@@ -76,36 +75,15 @@ func (m *Manifest) erase(ctx context.Context, from Source, dir storage.Store, si
 	} else if len(events) == 0 {
 		return b.advance(last)
 	}
-	if b.dropped, err = lastDropped(ctx, log); err != nil {
+	if b.dropped, err = lastDropped(ctx, from); err != nil {
 		return err
 	}
 	return b.apply(ctx, nil, nil)
 }
 
-func (m *Manifest) eraseSelected(ctx context.Context, from Source, dir storage.Store, since eventstore.Position, selection erasure.Selection) (left Leftovers, err error) {
-	w := m.session(from, dir)
-	defer w.close()
-	events, last, err := w.pending(ctx, since)
-	if err != nil {
-		return left, err
-	}
-	x, err := erasuresOf(events)
-	if err != nil {
-		return left, err
-	}
-	if len(events) > 0 || selection.RoutingKey != nil || selection.Headers != nil {
-		dropped, err := lastDropped(ctx, from)
-		if err != nil {
-			return left, err
-		}
-		if left, err = w.planDropped(ctx, dropped, x, x.ids(), selection); err != nil {
-			return left, err
-		}
-		if err := w.rewriteAll(ctx, from, x, last, dropped); err != nil {
-			return left, err
-		}
-	}
-	return left, w.advance(last)
+func (m *Manifest) batch(from Source, dir storage.Store, since eventstore.Position) *batch {
+	log, _ := from.(ErasingSource)
+	return &batch{session: m.session(from, dir), log: log, since: since}
 }
 
 // advance notes that the erasures up to a position are applied.

@@ -3,7 +3,6 @@ package archive
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -11,6 +10,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
 
@@ -32,7 +32,7 @@ type Eraser struct {
 	log      ErasingLog
 	location string
 	session  *session
-	closed   bool
+	guard    guard
 }
 
 // NewEraser returns an Eraser for the archive at a location. It keeps what it downloads until Close.
@@ -41,7 +41,7 @@ func NewEraser(ctx context.Context, log ErasingLog, location string) (*Eraser, e
 	if err != nil {
 		return nil, err
 	}
-	e := &Eraser{log: log, location: location, session: newSession(log, dir)}
+	e := &Eraser{log: log, location: location, session: newSession(log, dir), guard: guard{from: log, erasing: true}}
 	if err := e.session.reader.Pin(ctx); err != nil {
 		return nil, err
 	}
@@ -51,15 +51,17 @@ func NewEraser(ctx context.Context, log ErasingLog, location string) (*Eraser, e
 // Close deletes the downloaded files.
 func (e *Eraser) Close() { e.session.close() }
 
-// Check verifies that the archive is writable and belongs to this log, without changing it. It reports whether the
+// Check verifies that the archive is writable and belongs to this database, without changing it. It reports whether the
 // archive is closed, meaning that the log can no longer append to it: retention has dropped events that were not yet
 // archived, or the log was restored to an earlier point.
 func (e *Eraser) Check(ctx context.Context) (closed bool, err error) {
-	e.closed, err = e.session.check(ctx)
-	return e.closed, err
+	return e.session.check(ctx, &e.guard)
 }
 
-func (w *session) check(ctx context.Context) (closed bool, err error) {
+func (w *session) check(ctx context.Context, g *guard) (closed bool, err error) {
+	if _, err := g.admit(ctx, w.dir.Store, &w.reader.manifest); err != nil {
+		return false, err
+	}
 	unlock, err := w.dir.Lock()
 	if err != nil {
 		return false, err
@@ -69,22 +71,7 @@ func (w *session) check(ctx context.Context) (closed bool, err error) {
 	if err := cmp.Or(w.dir.Write(probe, func(*os.File) error { return nil }), w.dir.Remove(probe)); err != nil {
 		return false, fmt.Errorf("write to the archive: %w", err)
 	}
-	if page, err := w.from.Verify(ctx, w.reader.manifest.end()); err == nil && len(page.Faults) == 0 {
-		return false, nil
-	}
-	declared := map[int64]bool{}
-	err = w.reader.Read(ctx, func(s *Snapshot) error {
-		return s.each(search{high: s.Last, may: func(k *keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
-			for _, at := range declarationsOf(e) {
-				declared[at] = true
-			}
-			return true, nil
-		})
-	})
-	if err != nil {
-		return false, err
-	}
-	return true, shareChannel(ctx, w.from, w.dir, declared)
+	return g.closed, nil
 }
 
 // Plan finds an erasure's messages and their state in the log, and checks that their files are intact. If list is true,
@@ -104,13 +91,16 @@ func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*Era
 // when that erasure began; later messages stay.
 func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
 	w, others := e.session, false
-	err = edit(ctx, e.log, e.location, func(dir storage.Store, m *Manifest) error {
-		if w.m, w.dir.Store = m, dir; e.closed {
+	err = e.guard.edit(ctx, e.location, func(dir storage.Store, m *Manifest) error {
+		if w.m, w.dir.Store = m, dir; e.guard.closed {
 			if left, err = w.eraseClosed(ctx, e.log, plan.erased(), &plan.selection); err != nil {
 				return err
 			}
-			copies := slices.DeleteFunc(slices.Clone(left.Copies), func(id eventstore.MessageID) bool { return !plan.match.vacant(id) })
-			return e.log.Erase(ctx, "", reason, copies, left.Keys)
+			left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.vacant(id) })
+			if m.last() >= plan.match.dropped { // after a restore, the log has other messages at the same offsets
+				left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
+			}
+			return left.erase(ctx, e.log, "", reason)
 		}
 		r := &request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
 		done, err := w.carryOut(ctx, e.log, []*request{r})
@@ -119,7 +109,7 @@ func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Po
 		}
 		return err
 	})
-	if err == nil && !e.closed && !others {
+	if err == nil && !e.guard.closed && !others {
 		_, _, err = Write(ctx, e.log, e.location, "", func(_, _ eventstore.Position) {}) // archive the erasure's own events
 	}
 	return left, err
@@ -164,7 +154,7 @@ type logMatch struct {
 // another message.
 func (m *logMatch) vacant(id eventstore.MessageID) bool {
 	p := eventstore.Position(id)
-	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] < p && p < s[1] })
+	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
 }
 
 // matchLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
@@ -186,17 +176,13 @@ func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
 		return err
 	}
 	plan.match.dropped = min(begin, cmp.Or(reused, begin))
-	for e, err := range log.Events(ctx, eventstore.LogRestored, 0) {
-		var data struct {
-			Last eventstore.Position `json:"lastPosition"`
-		}
-		if err = cmp.Or(err, json.Unmarshal(e.Data, &data)); err != nil {
-			return err
-		}
-		plan.match.skipped = append(plan.match.skipped, [2]eventstore.Position{data.Last, e.Position})
+	missing, err := readExtent(ctx, log)
+	if err != nil {
+		return err
 	}
+	plan.match.skipped = missing.undone
 	for _, m := range lost {
-		m.Lost, m.Foreign = true, !plan.match.vacant(m.MessageID)
+		m.Lost, m.Foreign = true, m.Foreign || !plan.match.vacant(m.MessageID)
 	}
 	return nil
 }

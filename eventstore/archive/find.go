@@ -21,6 +21,8 @@ type Selection struct {
 	Headers    json.RawMessage
 
 	WithEffects bool // also select the messages that the selected ones caused, transitively
+	// To is the last position that a plan searches. Default: the end of the archive.
+	To eventstore.Position `json:"-"`
 }
 
 func (r *Selection) check() error {

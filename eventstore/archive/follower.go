@@ -27,6 +27,7 @@ type Follower struct {
 
 	manifest Manifest // the manifest after the last run
 	sound    bool     // the last run succeeded
+	guard    guard
 	checker  checker
 }
 
@@ -62,7 +63,8 @@ func Follow(ctx context.Context, pool *pgxpool.Pool, source ErasingSource, locat
 	if err != nil {
 		return nil, err
 	}
-	f := &Follower{pool: pool, source: source, dir: dir, interval: interval}
+	f := &Follower{pool: pool, source: source, dir: dir, interval: interval, guard: guard{from: source, db: new(Database)}}
+	f.checker.guard.from = source
 	if err := pool.QueryRow(ctx, enrollSQL, location, interval, false).Scan(&f.former); err != nil {
 		return nil, fmt.Errorf("begin to archive to %s: %w", location, eventstore.FromPg(err))
 	}
@@ -85,7 +87,7 @@ const failedSQL = `-- archive.failed
 update leat.archiver set failure = $2 where location = $1 and failure <> $2`
 
 // Run repairs damaged files, archives what is new, applies the erasures, and checks the files for which retention waits. It
-// does nothing while the archive has another writer, and fails on a copy of the database that has not taken the archive over.
+// does nothing while the archive has another writer, and fails if it belongs to another database.
 func (f *Follower) Run(ctx context.Context) error {
 	dir := f.dir.With(ctx)
 	err := f.admit(ctx, dir)
@@ -98,7 +100,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		_, err = f.check(ctx, false)
 		return err
 	}
-	f.manifest, f.sound = Manifest{}, false
+	f.manifest, f.sound, f.guard.agreed = Manifest{}, false, ""
 	location, failure := dir.String(), err.Error()
 	if err = fmt.Errorf("archive to %s: %w", dir, err); f.former != "" {
 		location, failure = f.former, err.Error()
@@ -193,7 +195,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		return err
 	}
 	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.last(), len(m.Files), m.Erased)
-	f.sound = err == nil
+	f.sound, f.guard.agreed = err == nil, m.digest()
 	return eventstore.FromPg(err)
 }
 
@@ -265,10 +267,8 @@ func (f *Follower) resume(ctx context.Context, dir storage.Store, before progres
 	if err := m.checkEnd(before.archivedTo); err != nil {
 		return found, err
 	}
-	if m.last() > before.archivedTo { // the archive is further along than recorded: check that no other database extended it
-		if _, err := verifyPage(ctx, f.source, m.end()); err != nil {
-			return found, err
-		}
+	if err := f.guard.claim(ctx, dir, m); err != nil {
+		return found, err
 	}
 	if m.folds = true; !f.sound || before.unfinished || erasing {
 		found, err = m.sweep(ctx, f.source, dir)

@@ -26,6 +26,7 @@ const (
 type checker struct {
 	sync.Mutex
 	manifest Manifest
+	guard    guard
 }
 
 const checksDueSQL = `-- archive.checksDue
@@ -33,12 +34,12 @@ select a.archived_to,
        coalesce((select b.first_position from leat.log_begin b), 1),
        coalesce((select b.event from leat.log_begin b), 0),
        case when a.wanted_to <= a.archived_to then a.wanted_to else 0 end,
-       a.files > 0 and not a.needs_takeover and a.scrubbed_at + a.every * $2::float8 / greatest(a.files, 1) <= clock_timestamp(),
+       a.files > 0 and a.scrubbed_at + a.every * $2::float8 / greatest(a.files, 1) <= clock_timestamp(),
        a.scrubbed_from,
        a.damaged,
        a.wanted_kept
 from leat.archiver a
-where a.location = $1`
+where a.location = $1 and not a.needs_takeover`
 
 // checks describes the integrity checks that are due.
 type checks struct {
@@ -78,6 +79,9 @@ func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err er
 	m := &f.checker.manifest
 	if *m, err = m.refresh(dir); err == nil {
 		err = m.checkEnd(c.archivedTo)
+	}
+	if err == nil && (c.wantedTo > 0 || len(c.wantedKept) > 0) { // a file that another database has rewritten matches its digest too
+		err = f.checker.guard.compare(ctx, dir, m, false)
 	}
 	if err == nil && c.wantedTo > 0 {
 		released, err = f.checkExpired(ctx, dir, &c)

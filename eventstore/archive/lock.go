@@ -16,10 +16,18 @@ import (
 var companions = []string{treeExtension, indexExtension}
 
 // edit locks an archive for writing, and calls change. from may be nil.
-func edit(ctx context.Context, from Source, location string, change func(dir storage.Store, m *Manifest) error) (err error) {
+func edit(ctx context.Context, from Source, location string, change func(dir storage.Store, m *Manifest) error) error {
+	return (&guard{from: from}).edit(ctx, location, change)
+}
+
+func (g *guard) edit(ctx context.Context, location string, change func(dir storage.Store, m *Manifest) error) (err error) {
+	var m Manifest
 	dir, err := storage.At(ctx, location)
 	if err == nil {
-		err = mayWrite(ctx, from, location)
+		m, err = readManifest(dir)
+	}
+	if err == nil {
+		_, err = g.admit(ctx, dir, &m) // a database that is refused must not even take the lock
 	}
 	if err != nil {
 		return err
@@ -29,11 +37,13 @@ func edit(ctx context.Context, from Source, location string, change func(dir sto
 		return err
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
-	m, err := readManifest(dir)
+	if m, err = m.refresh(dir); err == nil {
+		err = g.claim(ctx, dir, &m)
+	}
 	if err != nil {
 		return err
 	}
-	found, err := m.sweep(ctx, from, dir)
+	found, err := m.sweep(ctx, g.from, dir)
 	if err != nil {
 		return err
 	}

@@ -25,6 +25,7 @@ type Manifest struct {
 	// are partly erased, the erasure's selector may no longer find them.
 	Erasing []eventstore.MessageID `json:"erasing,omitempty"`
 
+	owner   owner
 	version storage.Version // version of manifest.json when it was last read or saved
 	parts   []part          // manifest parts, which list the older files
 	writer  string          // this run's ID; see File.Writer

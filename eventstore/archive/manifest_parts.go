@@ -30,6 +30,7 @@ const partBytes = 256 << 10 // size of the entries in manifest.json at which the
 // are in the separate files named by Parts.
 type storedManifest struct {
 	Manifest
+	Owner  owner  `json:"owner,omitzero"`
 	Parts  []part `json:"parts,omitempty"`
 	Writer string `json:"writer,omitempty"` // makes each writer's manifest content unique
 }
@@ -75,7 +76,7 @@ func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 		return Manifest{}, fmt.Errorf("read %s: %w", dir.Path(manifestName), err)
 	}
 	next := stored.Manifest
-	if next.Format != manifestFormat && next.Format != partedFormat {
+	if next.owner = stored.Owner; next.Format != manifestFormat && next.Format != partedFormat {
 		return next, fmt.Errorf("%s is of the format %q, not %q", dir.Path(manifestName), next.Format, manifestFormat)
 	}
 	known, rest := map[part][]File{}, m.Files
@@ -148,7 +149,7 @@ func (m *Manifest) save(dir storage.Store) error {
 
 // saveEnd saves the manifest without rewriting its existing part files, so the entries in those must be unchanged.
 func (m *Manifest) saveEnd(dir storage.Store) error {
-	stored := storedManifest{Manifest: *m, Writer: m.writer}
+	stored := storedManifest{Manifest: *m, Owner: m.owner, Writer: m.writer}
 	for _, p := range m.parts {
 		stored.Files = stored.Files[p.Files:]
 	}

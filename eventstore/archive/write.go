@@ -17,7 +17,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Source is a broker with the log to archive.
+// Source is a broker with the log to archive. Give it the method Database(context.Context) (Database, error) too, and it
+// writes only to the archives that its database owns.
 type Source interface {
 	// Seal extends the log's hash chain over new events, and returns the last position that it covers.
 	Seal(ctx context.Context) (eventstore.Position, error)

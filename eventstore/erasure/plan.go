@@ -79,6 +79,9 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 			p.places[m.Place] = m
 		}
 	}
+	for _, place := range s.droppedPlaces {
+		p.places[place] = &Message{Place: place}
+	}
 	for _, e := range s.events {
 		p.spareSealedProducers(e)
 	}

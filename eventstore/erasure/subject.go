@@ -61,6 +61,9 @@ type Subject struct {
 	schedules schedules
 	claims    claims
 	relatives []eventstore.MessageID
+
+	droppedKeys   map[Key]bool // see Residue
+	droppedPlaces []Place
 }
 
 // NewSubject returns a Subject without messages. Other data that matches the selection is erased as well: occurrences
@@ -70,7 +73,7 @@ func NewSubject(selection Selection) *Subject {
 		selection: selection,
 		origins:   map[eventstore.MessageID]bool{}, messages: map[eventstore.MessageID]*Message{},
 		events: map[eventstore.Position]*event{}, channels: map[string]string{},
-		held: map[Key]bool{}, producers: map[Key]bool{}, sequences: map[Key]bool{},
+		held: map[Key]bool{}, producers: map[Key]bool{}, sequences: map[Key]bool{}, droppedKeys: map[Key]bool{},
 		schedules: schedules{runs: map[eventstore.Position]string{}, live: map[string]*scheduled{}, erased: map[definition]bool{}},
 		claims:    claims{erased: map[claim]bool{}, recent: map[claim][]*event{}},
 	}
@@ -238,7 +241,7 @@ func (s *Subject) Messages() []*Message {
 
 // Keys returns the routing keys of the messages.
 func (s *Subject) Keys() map[Key]bool {
-	keys := map[Key]bool{}
+	keys := maps.Clone(s.droppedKeys)
 	for _, m := range s.messages {
 		if m.Key != "" {
 			keys[Key{m.Channel, m.Key}] = true

@@ -105,6 +105,13 @@ func NewEmpty(t testing.TB) *pgxpool.Pool {
 	return shared.clone(t, "template0")
 }
 
+// NewCopy makes a copy of a test database, which must not be in use. It closes the pool's idle connections.
+func NewCopy(t testing.TB, original *pgxpool.Pool) *pgxpool.Pool {
+	t.Helper()
+	original.Reset()
+	return shared.clone(t, original.Config().ConnConfig.Database)
+}
+
 // NewURL creates a test database like New, and also returns its URL, for tests that open their own connections.
 func NewURL(t testing.TB) (*pgxpool.Pool, string) {
 	t.Helper()

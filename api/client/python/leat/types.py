@@ -671,6 +671,8 @@ EraseRequest = TypedDict(
         "messageIds": "NotRequired[list[int] | None]",
         # why the messages are erased; the log keeps it, without the values that select the messages
         "reason": "NotRequired[str]",
+        # instead of a selection, from leat erase --archive: what erased messages that only an archive has may have left in the log
+        "residues": "NotRequired[list[Residue] | None]",
         # only messages with this routing key, which must not be empty
         "routingKey": "NotRequired[str]",
         # whether to erase the messages that the selected ones have caused too, directly or not
@@ -683,7 +685,7 @@ EraseRequest = TypedDict(
 
 class Erasure(TypedDict):
     archived: NotRequired[int]
-    """further messages that only an archive has: those of the request, or in a dry run those of the continuous archive"""
+    """further messages that only an archive has: those of the request, or else those of the continuous archive"""
     effects: NotRequired[ErasureEffects]
     """of a dry run, or with withEffects: the messages that the selected ones have caused; absent until it has finished, and if there are none"""
     end: int
@@ -707,7 +709,7 @@ class ErasureEffect(TypedDict):
 
 class ErasureEffects(TypedDict):
     complete: bool
-    """false: there may be more, because a dry run without withEffects stops at about 10,000, or the projection causes is far behind"""
+    """false: there may be more, because a dry run without withEffects stops at about 10,000, the projection causes is far behind, or the archive could not be searched"""
     count: int
     """with withEffects, they are among the messages of the erasure, or its archived ones"""
     messages: list[ErasureEffect]
@@ -2242,6 +2244,15 @@ RepublishRequest = TypedDict(
         "wait": "NotRequired[str]",
     },
 )
+
+
+class Residue(TypedDict):
+    channel: str
+    kind: Literal["key", "offset", "producer", "seq", "schedule"]
+    name: NotRequired[str]
+    """the routing key, producer id, Stream-Seq value or schedule"""
+    number: NotRequired[int]
+    """the offset, or the id of the message that the schedule has published"""
 
 
 class Restored(TypedDict):

@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/brokerlog"
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/literal"
@@ -31,10 +32,10 @@ func archiveCommand(c *cli) *cobra.Command {
 	to := cmd.Flags().String("to", "", "directory of the archive, or s3://bucket/prefix")
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
 	index := cmd.Flags().Bool("index", false, "only add the indexes that files of earlier releases lack; needs no broker")
-	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives")
+	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives; with --to, take over just that archive")
 	cmd.RunE = c.remote(func(c *call) error {
 		if *takeover {
-			return c.takeOverArchive()
+			return c.takeOverArchive(*to)
 		}
 		if *to == "" {
 			return wrongUsage(cmd, "name the folder of the archive with --to")
@@ -48,13 +49,13 @@ func archiveCommand(c *cli) *cobra.Command {
 		}
 		var at, end atomic.Int64
 		done := follow(c.ctx(), "archiving", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
-		manifest, added, err := archive.Write(c.ctx(), archiveSource{c.broker}, *to, format, func(to, settled eventstore.Position) {
+		manifest, added, err := archive.Write(c.ctx(), c.log(), *to, format, func(to, settled eventstore.Position) {
 			at.Store(int64(to))
 			end.Store(int64(settled))
 		})
 		done()
 		if err != nil {
-			return c.afterFailedArchive(*to, err)
+			return err
 		}
 		fresh := manifest.Files[len(manifest.Files)-added:]
 		return c.show(manifest, func(t *table) {
@@ -71,9 +72,17 @@ func archiveCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-func (c *call) takeOverArchive() error {
-	if slices.ContainsFunc([]string{"to", "format", "index"}, c.cmd.Flags().Changed) {
-		return wrongUsage(c.cmd, "--takeover takes no --to, --format or --index: it concerns the broker's database")
+func (c *call) log() brokerlog.Log { return brokerlog.Log{Broker: c.broker} }
+
+func (c *call) takeOverArchive(dir string) error {
+	if slices.ContainsFunc([]string{"format", "index"}, c.cmd.Flags().Changed) || dir == "" && c.cmd.Flags().Changed("to") {
+		return wrongUsage(c.cmd, "--takeover takes no --format, --index or empty --to")
+	}
+	if dir != "" {
+		if err := archive.TakeOver(c.ctx(), c.log(), dir); err != nil {
+			return err
+		}
+		return c.say(archive.Manifest{Files: []archive.File{}}, "the archive now belongs to this database")
 	}
 	if err := c.broker.TakeOverArchive(c.ctx()); err != nil {
 		return err

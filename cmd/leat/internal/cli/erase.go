@@ -9,6 +9,7 @@ import (
 	"golang.org/x/term"
 
 	"leat/api"
+	"leat/eventstore/archive"
 )
 
 func eraseCommand(c *cli) *cobra.Command {
@@ -23,8 +24,8 @@ func eraseCommand(c *cli) *cobra.Command {
 			"Messages that were nacked together with an erased one lose their shared reason. Former schedules that match, or\n" +
 			"that published an erased message, lose their payloads.\n\n" +
 			"With --archive, the command also erases the messages that only the archive has, and keeps up to 1 GiB of its\n" +
-			"files in TMPDIR meanwhile. Name the broker's continuous archive to wait for the erasure there. An archive that\n" +
-			"the log can no longer continue does not get the log's earlier erasures.\n\n" +
+			"files in TMPDIR meanwhile. Name the broker's continuous archive to wait for the erasure there. The archive must\n" +
+			"belong to the broker's database. One that the log can no longer continue does not get the log's earlier erasures.\n\n" +
 			"Without --archive, the next leat archive rewrites the files, but only for the messages that were found in the log.",
 		Example: `  leat erase --key customer-4711 --reason 'request of the customer' --dry-run
   leat erase --header customer=4711 --archive /backup/leat --yes
@@ -75,14 +76,15 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 	}
 	run := c.eraseInLog
 	if dir != "" {
-		a, err := c.planErasure(&request, dir, ask || request.DryRun)
+		a, err := c.log().PlanErasure(c.ctx(), &request, dir, ask || request.DryRun)
 		if err != nil && !request.DryRun {
 			return fmt.Errorf("nothing was erased: %w", err)
 		} else if err != nil {
 			return err
 		}
-		defer a.eraser.Close()
-		run = a.run
+		defer a.Close()
+		a.Send, a.Waiting = c.eraseInLog, func() func() { return spin("waiting for the broker to erase in the archive") }
+		run = func(request api.EraseRequest) (api.Erasure, error) { return a.Run(c.ctx(), request) }
 	}
 	if ask {
 		counting := request
@@ -108,23 +110,23 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 
 // eraseAgain repeats the erasures that an archive records.
 func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error {
-	found, err := c.findRevived(dir)
+	found, err := archive.FindRevived(c.ctx(), c.log(), dir)
 	if err != nil {
 		return err
 	}
 	const nothing = "The log has none of the messages that the archive records as erased. To erase others, select them by --id, --key or --header."
 	if request.DryRun {
-		return c.showErasure(api.Erasure{Messages: found.intact, Finished: true}, request, nothing)
+		return c.showErasure(api.Erasure{Messages: found.Intact, Finished: true}, request, nothing)
 	}
-	if !yes && found.intact > 0 {
+	if !yes && found.Intact > 0 {
 		if err := c.onTerminal(); err != nil {
 			return err
 		}
-		if err := c.confirm(fmt.Sprintf("Erase %d messages again that the archive records as erased?", found.intact)); err != nil {
+		if err := c.confirm(fmt.Sprintf("Erase %d messages again that the archive records as erased?", found.Intact)); err != nil {
 			return err
 		}
 	}
-	erasure, err := c.eraseRevived(found, request.Reason)
+	erasure, err := c.log().EraseRevived(c.ctx(), found, request.Reason)
 	if err != nil {
 		return err
 	}
@@ -172,6 +174,8 @@ func uncountedArchive(result *api.Erasure) string {
 func showEffects(t *table, effects *api.ErasureEffects, included bool) {
 	const shown = 20
 	switch {
+	case included && !effects.Complete:
+		t.row(fmt.Sprintf("At least %d of them were caused by the selected messages:", effects.Count))
 	case included:
 		t.row(fmt.Sprintf("%d of them were caused by the selected messages:", effects.Count))
 	case effects.Complete:

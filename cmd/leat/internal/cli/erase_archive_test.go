@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/client"
+	"leat/cmd/leat/internal/brokerlog"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
 	"leat/eventstore/archive"
@@ -74,7 +75,7 @@ func TestEraseSparesAMessageWithAReusedID(t *testing.T) {
 
 // oneReceipt is a broker that fails after it has signed one erasure receipt.
 type oneReceipt struct {
-	archiveSource
+	brokerlog.Log
 	given bool
 }
 
@@ -83,7 +84,7 @@ func (s *oneReceipt) Receipt(ctx context.Context, r eventstore.ArchivedRange) (s
 		return "", io.ErrUnexpectedEOF
 	}
 	s.given = true
-	return s.archiveSource.Receipt(ctx, r)
+	return s.Log.Receipt(ctx, r)
 }
 
 // An erasure made only in the archive, with no event in the log, can be resumed after an interruption. The archive then
@@ -98,7 +99,7 @@ func TestEraseByReceipts(t *testing.T) {
 		found, err := archive.Find(dir, selection)
 		require.NoError(t, err)
 		require.Len(t, found, messages)
-		_, err = archive.EraseClosed(t.Context(), &oneReceipt{archiveSource: archiveSource{broker}}, dir, found, selection)
+		_, err = archive.EraseClosed(t.Context(), &oneReceipt{Log: brokerlog.Log{Broker: broker}}, dir, found, selection)
 		return err
 	}
 	require.ErrorIs(t, erase(3), io.ErrUnexpectedEOF)

@@ -52,7 +52,7 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if r.target, err = c.broker.Channel(c.ctx(), request.Target); err != nil {
 		return err
 	}
-	if r.log, err = reader.Compare(c.ctx(), archiveSource{c.broker}); err != nil {
+	if r.log, err = reader.Compare(c.ctx(), c.log()); err != nil {
 		return err
 	}
 	session, err := c.broker.Session(c.ctx())

@@ -102,6 +102,7 @@ func TestEraseInAnArchiveThatARestoreHasLeftBehind(t *testing.T) {
 	restored, _ := restoreArchive(t, dir, "--until", until)
 
 	broker = serveProcess(t, "--database-url", restored, "--projections=false")
+	broker.Leat("archive", "--takeover")
 	require.Contains(t, broker.Leat("erase", "--key", "key-of-Ada", "--channel", "later", "--archive", dir, "--yes"), "no signing key")
 	offline(t, exitOK, "verify", "--archive", dir)
 	offline(t, exitDifferent, "verify", "--archive", dir, "--key", public)

@@ -92,7 +92,8 @@ func TestEraseEverywhere(t *testing.T) {
 	revived := dbtest.URL(dbtest.NewEmpty(t))
 	use.run("psql", "--quiet", "--set", "ON_ERROR_STOP=1", "--file", backup, revived)
 	g.Process = serveProcess(t, "--database-url", revived)
-	require.Contains(t, g.Exits(exitFailed, "", "archive", "--to", dir).Errs, "they were erased again")
+	require.Contains(t, g.Exits(exitFailed, "", "archive", "--to", dir).Errs, "leat erase --archive "+dir)
+	require.Contains(t, g.Leat("log"), marker, "only an operator may repeat the erasures")
 	require.Contains(t, g.Leat("erase", "--archive", dir, "--yes"), `schedule "yearly"`)
 	g.Leat("erase", "--header", "leat-schedule=yearly", "--yes")
 	requireClean(t, "the backup", use.dump(revived))
@@ -155,4 +156,39 @@ func TestEraseEverywhereInClosedPartitions(t *testing.T) {
 	g.erase()
 	requireClean(t, "the database", toolsOf(t, pool).dump(database))
 	g.Leat("verify") // also fails if an erased routing key's hash is left in the key index
+}
+
+// Each selector removes all of its messages, also once they are settled and only the archive has them. The log then still
+// has what they left behind: circuits, versions, producers and paused points.
+func TestEraseEverywhereByEachSelector(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"id", "header", "id after retention", "header after retention", "key after retention"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			selector, retention := strings.CutSuffix(name, " after retention")
+			pool, database := dbtest.NewURL(t)
+			dbtest.Partitions(t, pool, 1000)
+			g, dir := plantedBroker(t, database), t.TempDir()
+			selectors := g.selectors(selector)
+			if retention {
+				g.settleAll()
+				g.SQL(`select setval('leat.position_seq', last_value + 1000) from leat.position_seq; select leat_core.make_partitions(1000)`)
+				g.publish("jobs", `{"payload":"innocent"}`)
+				g.settle()
+			}
+			if g.Leat("archive", "--to", dir); retention {
+				dropExpired(t, pool)
+				require.Equal(t, "0", g.SQL(`select count(*) from leat.events where payload like '%`+marker+`%'`))
+			}
+			for _, flags := range selectors {
+				g.Leat(append([]string{"erase", "--yes", "--archive", dir}, flags...)...)
+			}
+			archived := g.Leat("log", "--archive", dir)
+			requireClean(t, "the database and the archive", toolsOf(t, pool).dump(database)+archived)
+			require.Contains(t, archived, "bystander")
+			g.Leat("verify")
+			g.Leat("verify", "--chain")
+			g.Leat("verify", "--archive", dir)
+		})
+	}
 }

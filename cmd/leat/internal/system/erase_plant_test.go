@@ -245,6 +245,36 @@ func (g *gardener) erase(flags ...string) (output string) {
 	return output
 }
 
+// selectors returns the flags of erasures that select the marked messages by id, header or key. Those that lack the header
+// or the key are selected by id.
+func (g *gardener) selectors(by string) [][]string {
+	flags, matches := []string{"--header", "leat-schedule=yearly"}, "false" // that schedule has published nothing
+	switch by {
+	case "header":
+		flags, matches = []string{"--header", marked("who=@header")}, marked(`headers ->> 'who' = '@header'`)
+	case "key":
+		flags, matches = []string{"--key", marked("@key")}, marked(`routing_key = '@key'`)
+	}
+	rest := g.SQL(`select string_agg(position::text, ',') from leat.events
+		where kind = 'message.published' and payload like '%` + marker + `%' and (` + matches + `) is not true`)
+	return [][]string{{"--id", rest}, flags}
+}
+
+// settleAll removes all messages from their queues and streams, so that retention keeps none.
+func (g *gardener) settleAll() {
+	for _, c := range clitest.Decode[api.ChannelList](g.T, g.Get("/v1/channels")).Channels {
+		switch c.Kind {
+		case "stream":
+			g.send("PATCH /v1/channels/"+c.Name, `{"policy":{"retention":{"messages":1}}}`)
+			g.SQL(`select leat.publish('` + c.Name + `', '"innocent"')`)
+		case "queue":
+			g.Leat("purge", c.Name, "--yes")
+			g.Leat("dead-letters", "purge", c.Name, "--all", "--yes")
+		}
+	}
+	g.SQL(`select leat_core.trim_streams(100); delete from leat.dedup`)
+}
+
 // responses returns what the API says about all channels and messages.
 func (g *gardener) responses() string {
 	var all strings.Builder

@@ -76,6 +76,7 @@ func TestRestoreIntoDataFolder(t *testing.T) {
 	restored.Exits(exitFailed, "", "channel", "list", "--token-file", oldToken)
 	require.Greater(t, clitest.Value[api.Point](restored, "point", "create", "prices", "board", "--from", "earliest", token).Epoch, before.Epoch)
 	require.Contains(t, restored.Leat("tail", "prices", "--point", "board", "--count", "1", token), "4711")
+	restored.Leat("archive", "--takeover", token)
 	restored.Leat("archive", "--to", dir, token)
 	again, _ := restoreArchive(t, dir, "--new-token-file", oldToken)
 	verifyRestored(t, again)

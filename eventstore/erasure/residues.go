@@ -1,0 +1,61 @@
+package erasure
+
+import (
+	"maps"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// Residue is a link from a message that retention has dropped to state that the log may still have. Only an archive
+// knows such links, so its Subject passes them to that of the log.
+type Residue struct {
+	Kind    string // key, offset, producer, seq or schedule
+	Channel string
+	Name    string // the routing key, producer ID, Stream-Seq value or schedule
+	Number  int64  // the offset, or the message that the schedule has published
+}
+
+// Residues returns those of the messages up to a position. A key is among them only if no other message has it.
+func (s *Subject) Residues(upTo eventstore.Position) []Residue {
+	all := map[Residue]bool{}
+	for _, m := range s.messages {
+		if eventstore.Position(m.ID) > upTo {
+			continue
+		}
+		if m.Key != "" && !s.held[Key{m.Channel, m.Key}] {
+			all[Residue{Kind: "key", Channel: m.Channel, Name: m.Key}] = true
+		}
+		if m.Offset >= 0 {
+			all[Residue{Kind: "offset", Channel: m.Channel, Number: m.Offset}] = true
+		}
+		if name := s.schedules.runs[eventstore.Position(m.ID)]; name != "" {
+			all[Residue{"schedule", m.Channel, name, int64(m.ID)}] = true
+		}
+	}
+	for kind, names := range map[string]map[Key]bool{"producer": s.producers, "seq": s.sequences} {
+		for k := range names {
+			all[Residue{Kind: kind, Channel: k.Channel, Name: k.Name}] = true
+		}
+	}
+	return slices.Collect(maps.Keys(all))
+}
+
+// AddResidue extends the erasure to what a residue leads to. It reports whether it knows the kind.
+func (s *Subject) AddResidue(r Residue) bool {
+	switch k := (Key{r.Channel, r.Name}); r.Kind {
+	case "key":
+		s.droppedKeys[k] = true
+	case "offset":
+		s.droppedPlaces = append(s.droppedPlaces, Place{r.Channel, r.Number})
+	case "producer":
+		s.producers[k] = true
+	case "seq":
+		s.sequences[k] = true
+	case "schedule":
+		s.schedules.runs[eventstore.Position(r.Number)] = r.Name
+	default:
+		return false
+	}
+	return true
+}
