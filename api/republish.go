@@ -70,7 +70,7 @@ type Republish struct {
 type RecallPreview struct {
 	Messages []RecalledMessage `json:"messages" nullable:"false" doc:"the first messages, up to limit"`
 	Effects  []ChannelEffects  `json:"effects" nullable:"false" doc:"the direct effects of all selected messages, by the channel to which they were published"`
-	Behind   bool              `json:"behind,omitempty" doc:"true: the newest effects are not counted, because the projection causes is far behind"`
+	Behind   string            `json:"behind,omitempty" enum:"transaction,projection" doc:"why the newest effects are not counted: a transaction that has published is open, or the projection causes is far behind"`
 }
 
 // RecalledMessage is a message that a recall would republish.

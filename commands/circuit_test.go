@@ -232,7 +232,7 @@ func TestG5Probe(t *testing.T) {
 		`circuit.opened {"reason": "rejected", "messages": 0}`, `circuit.half_opened {"messages": 1}`,
 		`circuit.opened {"reason": "retries_exhausted", "messages": 0}`, `circuit.half_opened {"messages": 1}`,
 		`circuit.closed {"by": "probe", "messages": 2}`,
-	}, texts(t, b.pool, `select kind || ' ' || data from leat.events where kind::text like 'circuit.%' order by position`))
+	}, texts(t, b.pool, `select kind || ' ' || (data - 'openedAt') from leat.events where kind::text like 'circuit.%' order by position`))
 	b.verify()
 }
 

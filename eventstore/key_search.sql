@@ -21,6 +21,28 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
     from unnest(int8multirange(int8range(least(low, high), high)) - (select coalesce(range_agg(int8range(s.low, s.high)), '{}') from spans s)) r
 $$;
 
+-- Returns the positions within a range at which events may have a routing key. A span (indexed log range) in which the
+-- key has at least "most" events counts as a whole, and so does what is not indexed.
+create function leat_core.key_candidates(routing_key text, within int8range, most integer) returns int8multirange
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
+declare
+    span       leat.key_spans;
+    entries    bigint[];
+    candidates int8multirange := int8multirange(within);
+begin
+    for span in
+        select * from leat.key_spans s
+        where routing_key <> '' and s.low >= coalesce((leat_core.key_span_at(lower(within))).low, lower(within)) and s.low < upper(within)
+    loop
+        entries := leat_core.term_entries(span, leat_core.key_term(routing_key), within, false, most);
+        continue when cardinality(entries) >= most;
+        candidates := candidates - int8multirange(int8range(span.low, span.high))
+            + (select coalesce(range_agg(int8range(p, p + 1)), '{}') from unnest(entries) e, leat_core.entry_position(e, span.high) p);
+    end loop;
+    return candidates;
+end
+$$;
+
 -- Returns the terms (search keys) under which the index lists the copy and failure events of the given messages.
 create function leat_core.message_terms(ids bigint[]) returns integer[]
 language sql immutable as $$

@@ -73,6 +73,7 @@ declare
         and current_setting('transaction_isolation') = 'read committed';
     probe  timestamptz := case when culprit is not null and why <> 'non_retryable' then now_ + nullif(channel.circuit_cool_down, '0') end;
     moved  bigint;
+    since  timestamptz; -- when the circuit was first opened, if that was earlier
 begin
     insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
         admitted, late_arrivals)
@@ -80,12 +81,13 @@ begin
     on conflict on constraint circuits_pkey do update
         set state = 'open', failures = 0, message_id = excluded.message_id, reason = excluded.reason,
             opened_at = coalesce(c.opened_at, excluded.opened_at), changed_at = excluded.changed_at,
-            probe_at = excluded.probe_at, admitted = excluded.admitted, late_arrivals = excluded.late_arrivals;
+            probe_at = excluded.probe_at, admitted = excluded.admitted, late_arrivals = excluded.late_arrivals
+    returning nullif(c.opened_at, now_) into since;
     moved := leat_core.kill_waiting(channel.id, now_, actor, array[key]);
     perform leat_core.fence();
     insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
     values (now_, 'circuit.opened', channel.id, key, actor, probe, case when culprit is not null then array[culprit] end,
-        jsonb_build_object('reason', why, 'messages', moved)
+        jsonb_strip_nulls(jsonb_build_object('reason', why, 'messages', moved, 'openedAt', since))
             || case when culprit is null then '{"by": "hand"}' else '{}' end::jsonb);
     return moved;
 end
@@ -153,7 +155,7 @@ begin
         if probe and not acked then
             insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
             values (now_, 'circuit.opened', circuit.channel_id, circuit.routing_key, actor, now_, array[circuit.message_id],
-                '{"reason": "probe_gone", "messages": 0}');
+                jsonb_build_object('reason', 'probe_gone', 'messages', 0, 'openedAt', circuit.opened_at));
         end if;
     end loop;
 end
@@ -271,7 +273,10 @@ $$;
 -- dropped that event, the log.dropped event has the state. probe_at comes from the circuit.opened event. The optional
 -- arguments are the position to stop at (upto), the channels to include, even if deleted since, and a view snapshot to
 -- start from (since).
-create function leat_core.fold_circuits(upto bigint default null, channels integer[] default null, since leat.snapshots default null) returns table (
+--
+-- Each event but the first says when the circuit was opened. Those of releases up to 1.4.0 do not, and then opened_at is
+-- null: see leat_core.first_openings.
+create function leat_core.fold_circuits(upto bigint default null, channels integer[] default null, since leat.snapshots default null, key text default null) returns table (
     channel_id  integer,
     routing_key text,
     state       text,
@@ -282,10 +287,11 @@ create function leat_core.fold_circuits(upto bigint default null, channels integ
     probe_at    timestamptz
 )
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
-    select l.channel_id, l.routing_key, l.state, l.message_id, l.last_reason, l.last_opened_at, l.changed_at, l.probe_at
+    select l.channel_id, l.routing_key, l.state, l.message_id, l.last_reason,
+        coalesce(l.opened_at, case when l.changes = 1 and l.state = 'open' and l.position > 0 then l.changed_at end), l.changed_at, l.probe_at
     from (
-        select k.*, max(k.reason) over w as last_reason, max(k.opened_at) over w as last_opened_at
-        from leat_core.circuit_changes(upto, channels, since) k
+        select k.*, max(k.reason) over w as last_reason, count(*) over w as changes
+        from leat_core.circuit_changes(upto, channels, since, key) k
         window w as (partition by k.channel_id, k.routing_key)
     ) l
     join leat.channels c on c.id = l.channel_id and (c.deleted_at is null or c.id = any (fold_circuits.channels))
@@ -294,7 +300,7 @@ $$;
 
 -- Returns the last two state changes of each circuit that is open or half-open at a position. The column back is 1 for
 -- the latest change. If a snapshot is given (since), it starts from the circuits recorded there.
-create function leat_core.circuit_changes(upto bigint, channels integer[], since leat.snapshots) returns table (
+create function leat_core.circuit_changes(upto bigint, channels integer[], since leat.snapshots, key text default null) returns table (
     "position" bigint, channel_id integer, routing_key text, message_id bigint, changed_at timestamptz, state text, reason text,
     opened_at timestamptz, probe_at timestamptz, back bigint)
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
@@ -305,14 +311,17 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
             select e.position, e.channel_id, e.routing_key, e.message_ids[1] as message_id, e.at as changed_at,
                 case e.kind when 'circuit.opened' then 'open' when 'circuit.half_opened' then 'half_open' else 'closed' end as state,
                 case when e.kind = 'circuit.opened' then e.data ->> 'reason' end as reason,
-                case when e.kind = 'circuit.opened' then e.at end as opened_at,
+                (e.data ->> 'openedAt')::timestamptz as opened_at,
                 case when e.kind = 'circuit.opened' then e.due_at end as probe_at
             from (
                 select * from leat_core.rare_log('{circuit.opened,circuit.half_opened,circuit.closed}', coalesce(since.position, 0), upto, channels)
                 union all
                 select *
                 from leat_core.closed_events(array(
-                    select p from unnest(since.circuit_events) p where p >= coalesce((select b.first_position from leat.log_begin b), 1)))
+                    select p from unnest(since.circuit_events) p
+                    where p >= coalesce((select b.first_position from leat.log_begin b), 1)
+                      and (key is null or p <@ (
+                          select leat_core.key_candidates(key, int8range(since.circuit_events[1], since.position, '[]'), cardinality(since.circuit_events))))))
                 where since.circuit_events is not null
             ) e
             union all
@@ -323,8 +332,20 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
                 select u.at, coalesce(u.id, 0) from unnest(since.circuit_times, since.circuit_messages) u (at, id))
         ) k
         where (channels is null or k.channel_id = any (channels))
-          and k.routing_key is not null -- a null key has been erased
+          and k.routing_key = coalesce(key, k.routing_key) -- a null key has been erased
         window w as (partition by k.channel_id, k.routing_key order by k.position desc)
     ) l
     where channels is distinct from '{}' and l.back <= 2 and l.state <> 'closed' and l.last_state <> 'closed'
+$$;
+
+-- Returns when the circuits that were not closed at a position had been opened. It reads all events of their queues' circuits.
+create function leat_core.first_openings(upto bigint, channels integer[]) returns table (channel_id integer, routing_key text, opened_at timestamptz)
+language sql stable set search_path = '' as $$
+    select e.channel_id, e.routing_key, min(e.at)
+    from (
+        select e.*, max(e.position) filter (where e.kind = 'circuit.closed') over (partition by e.channel_id, e.routing_key) as closed
+        from leat_core.rare_log('{circuit.opened,circuit.closed}', 0, upto, channels) e
+    ) e
+    where e.position > coalesce(e.closed, 0)
+    group by e.channel_id, e.routing_key
 $$;

@@ -220,16 +220,22 @@ language sql immutable parallel safe as $$
             and detail in (leat_core.without_values(coalesce(cause ->> 'detail', '')), leat_core.without_ids(coalesce(cause ->> 'detail', '')))
 $$;
 
+-- Reports whether a filter chooses dead letters with this cause and time of death.
+create function leat_core.died_as(cause jsonb, died_at timestamptz, filter leat.dead_filter) returns boolean
+language sql immutable as $$
+    select (filter.reason is null or cause ->> 'reason' = filter.reason)
+       and (filter.detail is null or leat_core.has_detail(cause, filter.detail))
+       and (filter.error_class is null or coalesce(cause ->> 'errorClass', '') = filter.error_class)
+       and (filter.died_after is null or died_at >= filter.died_after)
+       and (filter.died_before is null or died_at < filter.died_before)
+$$;
+
 -- Returns whether a run (message batch) may have messages that the filter chooses. If the filter has ids, the run may
 -- have other messages too.
 create function leat_core.is_chosen(run leat.queue_runs, filter leat.dead_filter) returns boolean
 language sql immutable as $$
     select (filter.routing_key is null or run.routing_key = filter.routing_key)
-       and (filter.reason is null or run.cause ->> 'reason' = filter.reason)
-       and (filter.detail is null or leat_core.has_detail(run.cause, filter.detail))
-       and (filter.error_class is null or coalesce(run.cause ->> 'errorClass', '') = filter.error_class)
-       and (filter.died_after is null or run.died_at >= filter.died_after)
-       and (filter.died_before is null or run.died_at < filter.died_before)
+       and leat_core.died_as(run.cause, run.died_at, filter)
        and (filter.ids is null or filter.ids && int8range(run.first_id, run.ids[cardinality(run.ids)], '[]'))
 $$;
 

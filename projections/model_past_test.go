@@ -20,7 +20,7 @@ type remembered struct {
 	position int64
 	queues   []int32
 	runs     []string
-	circuits []string
+	circuits []queries.Circuit
 }
 
 const viewNowSQL = `
@@ -36,17 +36,6 @@ const viewThenSQL = `
 	from leat_core.messages_at($1, null, $2) f
 	order by f.channel_id, f.id`
 
-const circuitsNowSQL = `
-	select format('%s %s %s %s', c.channel_id, c.routing_key, c.state, c.message_id)
-	from leat.circuits c
-	where c.state in ('open', 'half_open')
-	order by c.channel_id, c.routing_key`
-
-const circuitsThenSQL = `
-	select format('%s %s %s %s', f.channel_id, f.routing_key, f.state, f.message_id)
-	from leat_core.fold_circuits($1, $2, leat_core.lists_before($1)) f
-	order by f.channel_id, f.routing_key`
-
 func (m *model) texts(t *rapid.T, sql string, args ...any) []string {
 	rows, err := m.pool.Query(context.Background(), sql, args...)
 	require.NoError(t, err)
@@ -60,7 +49,13 @@ func (m *model) remember(t *rapid.T) {
 	var r remembered
 	require.NoError(t, m.pool.QueryRow(context.Background(), `
 		select leat_core.settled_position(), array(select id from leat.channels where kind = 'queue' and deleted_at is null)`).Scan(&r.position, &r.queues))
-	r.runs, r.circuits = m.texts(t, viewNowSQL), m.texts(t, circuitsNowSQL)
+	var err error
+	r.runs = m.texts(t, viewNowSQL)
+	r.circuits, _, err = queries.New(m.pool).Circuits(context.Background(), queries.CircuitsFilter{})
+	require.NoError(t, err)
+	for i := range r.circuits {
+		r.circuits[i].Dead = nil // documented as absent in the past
+	}
 	m.past = append(m.past, r)
 }
 
@@ -78,7 +73,7 @@ func (m *model) checkPast(t *rapid.T) {
 	require.Empty(t, m.texts(t, `select d::text from leat_core.verify_snapshots() d`))
 	for range min(3, len(m.past)) {
 		r := rapid.SampledFrom(m.past).Draw(t, "position")
-		_, _, err := queries.New(m.pool).Circuits(context.Background(), queries.CircuitsFilter{AsOf: &queries.Moment{Position: eventstore.Position(r.position)}})
+		circuits, _, err := queries.New(m.pool).Circuits(context.Background(), queries.CircuitsFilter{AsOf: &queries.Moment{Position: eventstore.Position(r.position)}})
 		if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
 			continue
 		}
@@ -91,7 +86,7 @@ func (m *model) checkPast(t *rapid.T) {
 			}
 		}
 		require.Empty(t, m.texts(t, snapshotErrorsSQL, r.position), "as of %d", r.position)
-		require.Equal(t, r.circuits, m.texts(t, circuitsThenSQL, r.position, r.queues), "circuits as of %d", r.position)
+		require.Equal(t, r.circuits, circuits, "circuits as of %d", r.position)
 	}
 }
 
@@ -119,4 +114,31 @@ func TestCircuitsOfThePastOutliveTheLog(t *testing.T) {
 		select string_agg(k.routing_key || ' ' || k.state || ' ' || k.reason, ',')
 		from leat_core.fold_circuits($1, array(select id from leat.channels)) k`, then).Scan(&open))
 	require.Equal(t, "k open by hand", open)
+}
+
+// A circuit that is opened again keeps the time of its first opening, also if an earlier release has written its events.
+func TestPastCircuitsKeepTheirOpening(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.NewYoung(t)
+	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{"circuit_cool_down": "1 hour"}', 'test')`)
+	exec(t, pool, `select leat.open_circuit('f', 'k'), leat.close_circuit('f', 'k'), leat.publish('f', '1', 'k')`)
+	for range 3 {
+		exec(t, pool, `select leat.nack('f', array(select receipt from leat.poll('f', 1)), 'deadLetter')`)
+		exec(t, pool, `select leat_core.try_probe(c, clock_timestamp()), leat_core.hold_lanes(c.channel_id, '{k}') from leat.circuits c`)
+		exec(t, pool, `select leat_core.free_lanes(clock_timestamp(), array[c.channel_id], '{k}') from leat.circuits c`)
+		exec(t, pool, `select leat_core.take_snapshot(leat_core.settled_position())`)
+	}
+	require.Equal(t, []string{"4"}, texts(t, pool, `select count(*)::text from leat.events where kind = 'circuit.opened'`))
+	q := queries.New(pool)
+	live, _, err := q.Circuits(t.Context(), queries.CircuitsFilter{})
+	require.NoError(t, err)
+	live[0].Dead = nil
+	var now queries.Moment
+	require.NoError(t, pool.QueryRow(t.Context(), `select leat_core.settled_position()`).Scan(&now.Position))
+	for range 2 {
+		past, _, err := q.Circuits(t.Context(), queries.CircuitsFilter{AsOf: &now})
+		require.NoError(t, err)
+		require.Equal(t, live, past)
+		exec(t, pool, `set local session_replication_role = replica; update leat.events set data = data - 'openedAt' where data ? 'openedAt'`)
+	}
 }

@@ -38,14 +38,15 @@ begin
         set message_id = first.id, reason = 'non_retryable', probe_at = null, changed_at = now_
         where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
         insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-        values (now_, 'circuit.opened', circuit.channel_id, circuit.routing_key, 'leat', array[first.id], '{"reason": "non_retryable", "messages": 0}');
+        values (now_, 'circuit.opened', circuit.channel_id, circuit.routing_key, 'leat', array[first.id],
+            jsonb_build_object('reason', 'non_retryable', 'messages', 0, 'openedAt', circuit.opened_at));
         return true;
     end if;
     update leat.circuits c
     set state = 'half_open', message_id = first.id, probe_at = null, changed_at = now_, admitted = c.admitted || first.id
     where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
     insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-    values (now_, 'circuit.half_opened', circuit.channel_id, circuit.routing_key, 'leat', array[first.id], '{"messages": 1}');
+    values (now_, 'circuit.half_opened', circuit.channel_id, circuit.routing_key, 'leat', array[first.id], jsonb_build_object('messages', 1, 'openedAt', circuit.opened_at));
     return true;
 end
 $$;
@@ -91,10 +92,11 @@ begin
         set probe_at = due, changed_at = now_
         where c.channel_id = queue and c.routing_key = any (keys) and c.state = 'open' and c.probe_at is null and ids @> c.message_id
           and due is not null
-        returning c.routing_key, c.message_id, c.reason
+        returning c.routing_key, c.message_id, c.reason, c.opened_at
     )
     insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
-    select now_, 'circuit.opened', queue, r.routing_key, actor, due, array[r.message_id], jsonb_build_object('reason', r.reason, 'messages', 0)
+    select now_, 'circuit.opened', queue, r.routing_key, actor, due, array[r.message_id],
+        jsonb_build_object('reason', r.reason, 'messages', 0, 'openedAt', r.opened_at)
     from resumed r;
 end
 $$;

@@ -86,7 +86,7 @@ begin
         where f.channel_id = c.channel_id and f.routing_key = c.routing_key);
     insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
         admitted, late_arrivals)
-    select f.channel_id, f.routing_key, f.state, f.message_id, f.reason, f.opened_at, f.changed_at, f.probe_at,
+    select f.channel_id, f.routing_key, f.state, f.message_id, f.reason, coalesce(f.opened_at, f.changed_at), f.changed_at, f.probe_at,
         case when f.state = 'half_open' then array[f.message_id] else '{}' end, true
     from leat_core.fold_circuits() f
     on conflict (channel_id, routing_key) do update

@@ -93,12 +93,13 @@ $$;
 -- Returns the messages that the given queues held at a log position, with the same columns as leat_core.fold. A delayed
 -- message that was due by the given moment is shown as ready. If the argument "most" is set, the result may be
 -- truncated to that many messages. "base" names the snapshot to replay from; by default leat_core.replay_base chooses
--- it.
+-- it. A filter lets the function leave out, at little cost, most messages that do not match it; the caller has to apply it
+-- again. Only its conditions on dead letters take effect before "most".
 --
 -- The column "gone" means that retention has since dropped events of the message, so its other columns are incomplete.
 create function leat_core.messages_at(
     upto bigint, moment timestamptz, queues integer[], ids int8range default '(,)', shown_as smallint default null, most bigint default null,
-    base bigint default null
+    base bigint default null, filter leat.dead_filter default null
 ) returns table (
     id bigint, channel_id integer, state smallint, rank smallint, routing_key text, deliveries integer, delivery bigint, due_at timestamptz,
     expires_at timestamptz, owner text, cause jsonb, died_at timestamptz, origin bigint, headers jsonb, shown smallint, gone boolean)
@@ -106,7 +107,8 @@ language plpgsql stable set search_path = '' set work_mem = '4MB' set plan_cache
 set enable_seqscan = off set enable_bitmapscan = off set enable_nestloop = off set enable_mergejoin = off as $$
 #variable_conflict use_column
 declare
-    parts int8range[] := leat_core.parts(0, upto);
+    among  int8multirange := filter.ids;
+    deaths boolean := num_nonnulls(filter.reason, filter.detail, filter.error_class, filter.died_after, filter.died_before) > 0;
 begin
     base := coalesce(base, leat_core.replay_base(upto, queues));
     if base is null then
@@ -118,34 +120,36 @@ begin
         where f.id <@ ids and s.shown = coalesce(shown_as, s.shown);
         return;
     end if;
+    if filter.routing_key is not null then
+        among := (select range_agg(leat_core.ids_with_key(base, upto, q.id, ids, filter.routing_key)) from unnest(queues) q (id));
+    end if;
+    ids := ids * coalesce(range_merge(among), ids);
     return query
-    with held as materialized (
+    with replayed as materialized (
         select r.*, s.shown
-        from leat_core.replay(base, upto, queues, ids, leat_core.states_shown_as(shown_as)) r,
+        from leat_core.replay(base, upto, queues, ids, leat_core.states_shown_as(shown_as), among,
+                case shown_as when $READY then tstzrange(null, moment, '(]') when $DELAYED then tstzrange(moment, null, '()') end) r,
             lateral (select case when r.state = $DELAYED and r.due_at <= moment then $READY::smallint else r.state end) s (shown)
-        where s.shown = coalesce(shown_as, s.shown)
+        where s.shown = coalesce(shown_as, s.shown) and (among is null or among @> r.id)
+    ), held as materialized (
+        select r.*
+        from replayed r
+        left join leat_core.events_within(leat_core.close_gaps(array(select distinct d.changed from replayed d where deaths and d.state = $DEAD))) e
+            on e.position = r.changed
+        where e.position is null or leat_core.died_as(e.cause, e.at, filter)
         order by r.id
         limit most
-    ), places as ( -- event positions in batches, to limit the size of the arrays
-        select array_agg(p.position) as positions
-        from (
-            select p.position, row_number() over (order by p.position) / 5000 as n
-            from (select distinct unnest(array[coalesce(h.copied, h.id), h.changed, h.delivered, h.recovered]) as position from held h) p
-            where p.position is not null
-        ) p
-        group by p.n
     ), events as materialized (
         select e.*
-        from places p, leat_core.walk($q$
-            select e.position, e.at, e.due_at, e.expires_at, e.actor, e.routing_key,
-                coalesce(case when e.kind = 'message.published' then (e.data ->> 'priority')::integer end, e.priority, 0),
-                case when e.kind = 'message.dead_lettered' then e.data - 'stack' end, case when e.kind = 'message.copied' then e.headers end,
-                case when e.kind = 'message.copied' then e.message_ids end, case when e.kind = 'message.copied' then e.data -> 'keys' end
-            from leat_core.events_in($1, $2) e
-            where e.position = any ($3)
-        $q$, array(select r from unnest(parts) r where r @> any (p.positions)), p.positions)
-            e (position bigint, at timestamptz, due_at timestamptz, expires_at timestamptz, actor text, routing_key text, priority integer,
-                cause jsonb, headers jsonb, copies bigint[], keys jsonb)
+        from (
+            select array_agg(p.position) as positions -- in batches, to limit the size of the arrays
+            from (
+                select p.position, row_number() over (order by p.position) / 5000 as n
+                from (select distinct unnest(array[coalesce(h.copied, h.id), h.changed, h.delivered, h.recovered]) as position from held h) p
+                where p.position is not null
+            ) p
+            group by p.n
+        ) p, leat_core.events_within(leat_core.close_gaps(p.positions)) e
     ), arrivals as (
         select i.id, e.expires_at, e.priority, coalesce(e.routing_key, i.key) as routing_key, e.headers
         from events e, rows from (unnest(coalesce(e.copies, array[e.position])), jsonb_array_elements_text(e.keys)) i (id, key)
@@ -162,6 +166,89 @@ begin
     left join changes c on c.position = h.changed
     left join changes d on d.position = h.delivered
     left join changes r on r.position = h.recovered;
+end
+$$;
+
+-- Returns ranges that cover the given positions. It joins those that are close, because a scan is cheaper than lookups.
+create function leat_core.close_gaps(positions bigint[]) returns int8multirange
+language sql immutable as $$
+    select range_agg(int8range(lower(r), upper(r) - 15)) from unnest((select range_agg(int8range(p, p + 16)) from unnest(positions) p)) r
+$$;
+
+-- Returns what leat_core.messages_at needs of the events in the given ranges. With a key, it leaves out most events that
+-- have another one.
+create function leat_core.events_within(ranges int8multirange, key text default null) returns table (
+    "position" bigint, channel_id integer, at timestamptz, due_at timestamptz, expires_at timestamptz, actor text, routing_key text, priority integer,
+    cause jsonb, headers jsonb, copies bigint[], keys jsonb)
+language sql stable set search_path = '' set enable_nestloop = on as $$
+    select *
+    from leat_core.walk($q$
+        select e.position, e.channel_id, e.at, e.due_at, e.expires_at, e.actor, e.routing_key,
+            coalesce(case when e.kind = 'message.published' then (e.data ->> 'priority')::integer end, e.priority, 0),
+            case when e.kind = 'message.dead_lettered' then e.data - 'stack' end, case when e.kind = 'message.copied' then e.headers end,
+            case when e.kind = 'message.copied' then e.message_ids end, case when e.kind = 'message.copied' then e.data -> 'keys' end
+        from unnest($3 * int8multirange(int8range($1, $2))) r
+        cross join lateral (select * from leat_core.events_in($1, $2) e where e.position >= lower(r) and e.position < upper(r) offset 0) e
+    $q$ || case when key is null then '' else format($q$where coalesce(e.routing_key, '') = %1$L or e.data -> 'keys' ? %1$L$q$, key) end,
+        array(select p from unnest(leat_core.parts(lower(ranges) - 1, upper(ranges) - 1)) p where ranges && p), ranges)
+        e (position bigint, channel_id integer, at timestamptz, due_at timestamptz, expires_at timestamptz, actor text, routing_key text,
+            priority integer, cause jsonb, headers jsonb, copies bigint[], keys jsonb)
+    where ranges <> '{}'
+$$;
+
+-- Returns ids that include those of all messages with a routing key that a queue held at a position. It searches only the
+-- parts of the log where the snapshot's messages arrived, and the part after the snapshot. Where a search would cost more
+-- than looking at each message, or retention has dropped events, it returns all ids.
+create function leat_core.ids_with_key(base bigint, upto bigint, queue integer, ids int8range, key text) returns int8multirange
+language sql stable set search_path = '' as $$
+    with parts as materialized (
+        select p.range, c.candidates,
+            (select sum(upper(r) - lower(r)) from unnest(c.candidates) r) > 32 * p.messages
+                or lower(p.range) < (select b.first_position from leat.log_begin b) as whole
+        from (
+            select int8range(min(c.first_id), max(greatest(c.last_id, (select max(x) from unnest(c.copied) x))), '[]'), sum(cardinality(c.skips))::integer
+            from leat_core.chunks_at(base, queue, ids) c
+            group by c.first_id >> 16
+            union all
+            select int8range(greatest(base + 1, lower(ids), (select c.epoch from leat.channels c where c.id = queue)), null) * int8range(0, upto, '[]'), null
+        ) p (range, messages)
+        cross join lateral leat_core.key_candidates(key, p.range, p.messages + 1) c (candidates)
+    )
+    select coalesce(range_agg(f.ids), '{}')
+    from (
+        select p.range from parts p where p.whole
+        union all
+        select int8range(i.id, i.id, '[]')
+        from leat_core.events_within((select range_agg(p.candidates) from parts p where p.whole is not true), key) e,
+            rows from (unnest(coalesce(e.copies, array[e.position])), jsonb_array_elements_text(e.keys)) i (id, key)
+        where e.channel_id = queue and coalesce(e.routing_key, i.key, '') = ids_with_key.key
+    ) f (ids)
+$$;
+
+-- Returns the messages that FIFO queues held at a position and that had been recovered past a circuit, with the time of that.
+create function leat_core.admitted_at(upto bigint, queues integer[]) returns table (channel_id integer, routing_key text, id bigint, at timestamptz)
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+#variable_conflict use_column
+declare
+    base bigint := coalesce(leat_core.replay_base(upto, queues), 0);
+begin
+    return query
+    with recoveries as (
+        select unnest(c.recovered) as position from unnest(queues) q (id), leat_core.chunks_at(base, q.id, '(,)') c where c.state <> $DEAD
+        union
+        select e.position from leat_core.queue_events(base, upto, queues, int8range(0, base + 1)) e where e.kind = 'message.recovered'
+    ), admitted as materialized (
+        select i.id, max(e.at) as at
+        from leat_core.closed_events(array(select r.position from recoveries r where r.position is not null order by 1)) e
+        cross join lateral (select unnest(e.message_ids) union all select generate_series(lower(r), upper(r) - 1) from unnest(e.message_ranges) r) i (id)
+        where e.data ? 'admitted'
+        group by i.id
+    )
+    select m.channel_id, m.routing_key, m.id, a.at
+    from admitted a
+    join leat_core.messages_at(upto, null, queues,
+        filter => row(null, null, null, null, null, null, (select range_agg(int8range(x.id, x.id, '[]')) from admitted x))) m on m.id = a.id
+    where m.state <> $DEAD and exists (table admitted);
 end
 $$;
 

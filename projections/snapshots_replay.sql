@@ -20,9 +20,10 @@ $$;
 
 -- Returns the chunks (packed rows of messages) of a queue that belong to a snapshot and may contain ids in the given
 -- range. The conditions match the index.
-create function leat_core.chunks_at(snapshot bigint, queue integer, ids int8range) returns table (tid tid, state smallint, first_id bigint, skips integer[])
+create function leat_core.chunks_at(snapshot bigint, queue integer, ids int8range)
+returns table (tid tid, state smallint, first_id bigint, last_id bigint, skips integer[], copied bigint[], recovered bigint[], due_ats timestamptz[])
 language sql stable as $$ -- runs under its callers' settings
-    select c.ctid, c.state, c.first_id, c.skips
+    select c.ctid, c.state, c.first_id, c.last_id, c.skips, c.copied, c.recovered, c.due_ats
     from leat.snapshot_chunks c
     where int4range(c.channel_id, c.channel_id, '[]') @> queue and int8range(c.since, c.until) @> snapshot and int8range(c.first_id, c.last_id, '[]') && ids
     offset 0
@@ -53,7 +54,13 @@ $$;
 --   - the snapshot's messages whose state is listed in states (requires the channels argument);
 --   - the snapshot's messages that the events changed, even if they have left their queue;
 --   - messages that arrived after the snapshot and are still queued.
-create function leat_core.replay(base bigint, upto bigint, channels integer[] default null, ids int8range default '(,)', states smallint[] default '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}')
+--
+-- The parameters among and due save work for a caller that filters the result: it may lack messages with other ids, and
+-- delayed messages that are due at other times.
+create function leat_core.replay(
+    base bigint, upto bigint, channels integer[] default null, ids int8range default '(,)', states smallint[] default '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}',
+    among int8multirange default null, due tstzrange default null
+)
 returns setof leat.snapshot_message
 language plpgsql stable set search_path = '' set work_mem = '8MB' set plan_cache_mode = force_custom_plan
 set enable_seqscan = off set enable_bitmapscan = off set enable_nestloop = off set enable_mergejoin = off as $$
@@ -97,7 +104,9 @@ begin
         ) t
         join batches b on b.position = t.changed
     ), chunks as (
-        select c.tid from unnest(channels) q (id), leat_core.chunks_at(base, q.id, ids) c where states <> '{}' and c.state = any (states)
+        select c.tid from unnest(channels) q (id), leat_core.chunks_at(base, q.id, ids) c
+        where states <> '{}' and c.state = any (states) and (among is null or among && int8range(c.first_id, c.last_id, '[]'))
+          and (due is null or c.state <> $DELAYED or (due @> any (c.due_ats)) is not false)
         union
         select c.tid
         from (select distinct t.channel_id, t.id >> 10 << 10 as first from touched t where t.id <= base and not states @> '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}') t,

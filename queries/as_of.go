@@ -295,28 +295,46 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 }
 
 const circuitsAsOfSQL = `-- queries.circuitsAsOf
+with page as materialized (
+    select r.*
+    from leat_core.fold_circuits($1, array(
+        select c.id
+        from leat.channels c
+        where ` + livingSQL + `
+          and c.mode = 'fifo'), leat_core.lists_before($1), $3) r
+    where ($4::text is null or r.state = $4)
+      and (r.channel_id, r.routing_key) > ($5::bigint, $6::text)
+    order by r.channel_id, r.routing_key
+    limit $7
+), opened as materialized (
+    select r.channel_id, r.routing_key, coalesce(r.opened_at, f.opened_at, r.changed_at) as at
+    from page r
+    left join (
+        select * from leat_core.first_openings($1, array(select p.channel_id from page p where p.opened_at is null))
+        where exists (select from page p where p.opened_at is null)
+    ) f using (channel_id, routing_key)
+), admitted as materialized (
+    select * from leat_core.admitted_at($1, array(select distinct p.channel_id from page p))
+)
 select r.channel_id,
        c.name,
        r.routing_key,
        r.state,
        coalesce(r.message_id, 0),
        coalesce(r.reason, ''),
-       r.opened_at,
+       o.at,
        r.changed_at,
        r.probe_at,
-       case when r.state = 'half_open' then array[r.message_id] else '{}' end,
+       array(
+           select a.id from admitted a where a.channel_id = r.channel_id and a.routing_key = r.routing_key and a.at >= o.at
+           union
+           select r.message_id where r.state = 'half_open'
+           order by 1),
        null::bigint
-from leat_core.fold_circuits($1, array(
-    select c.id
-    from leat.channels c
-    where ` + livingSQL + `
-      and c.mode = 'fifo'), leat_core.lists_before($1)) r
+from page r
+join opened o using (channel_id, routing_key)
 join leat.channels c on c.id = r.channel_id
-where ($3::text is null or r.routing_key = $3)
-  and ($4::text is null or r.state = $4)
-  and (r.channel_id, r.routing_key) > ($5::bigint, $6::text)
-order by r.channel_id, r.routing_key
-limit $7`
+order by r.channel_id, r.routing_key`
 
 func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark, limit int) ([]Circuit, error) {
 	var channel *eventstore.ChannelID

@@ -18,8 +18,10 @@ const messagesAsOfSQL = `-- queries.messagesAsOf
 with page as (
     select f.id, case when f.gone then 0 else coalesce(f.origin, f.id) end as origin, f.routing_key, f.rank, f.deliveries, f.due_at,
         f.expires_at, f.delivery, f.owner, f.cause, f.died_at, f.headers, f.shown
-    from leat_core.messages_at($11, $12, array[$1::integer], int8range($2, $13, '(]'), $4,
-        case when num_nonnulls(variadic $7::text[]) + num_nonnulls($8::timestamptz, $9::timestamptz, $10::text) = 0 then $3::bigint end) f
+    from leat_core.messages_at($11, $12, array[$1::integer], int8range($2, $13, '(]'), $4::smallint,
+        case when $10::text is null and ($4 = ` + sqlDead + ` or num_nonnulls(variadic $7::text[]) + num_nonnulls($8::timestamptz, $9::timestamptz) = 0)
+            then $3::bigint end,
+        filter => row($10, ($7::text[])[1], ($7::text[])[2], ($7::text[])[3], $8, $9, null)) f
     where f.gone or (
       ($10 is null or f.routing_key = $10)
       and ` + causeSQL + `

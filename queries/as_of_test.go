@@ -2,7 +2,6 @@ package queries_test
 
 import (
 	"encoding/json"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -22,7 +21,10 @@ type picture struct {
 	Messages map[string][]queries.Message
 	Dead     map[string][]queries.Message
 	Circuits []queries.Circuit
-	States   map[string]queries.State
+	Single   map[string]any // a message, or the code of the error
+	Filtered map[string][]queries.Message
+	OfKey    []queries.Circuit
+	Declared queries.Declared
 }
 
 // watched is the number of messages that the test also queries individually at each moment.
@@ -31,7 +33,7 @@ const watched = 12
 func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture {
 	b.t.Helper()
 	ctx := b.t.Context()
-	p := picture{Messages: map[string][]queries.Message{}, Dead: map[string][]queries.Message{}, States: map[string]queries.State{}}
+	p := picture{Messages: map[string][]queries.Message{}, Dead: map[string][]queries.Message{}, Single: map[string]any{}, Filtered: map[string][]queries.Message{}}
 	var err error
 	if m == nil {
 		var page queries.ChannelPage
@@ -49,14 +51,32 @@ func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture 
 			require.NoError(b.t, err)
 			p.Dead[name], _, err = b.DeadLetters(ctx, name, queries.DeadLettersFilter{Limit: queries.MaxLimit, AsOf: m})
 			require.NoError(b.t, err)
+			for label, f := range map[string]queries.MessagesFilter{
+				"key": {RoutingKey: new("k1")}, "no key": {RoutingKey: new("")}, "ready": {State: queries.Ready}, "delayed": {State: queries.Delayed},
+				"reason": {State: queries.Dead, Reason: "circuit_open"}, "detail and key": {State: queries.Dead, Detail: new("no"), RoutingKey: new("k2")},
+			} {
+				f.AsOf, f.Limit = m, 3
+				p.Filtered[name+" "+label], _, err = b.Messages(ctx, name, f)
+				require.NoError(b.t, err)
+			}
 		}
 	}
 	p.Circuits, _, err = b.Circuits(ctx, queries.CircuitsFilter{AsOf: m})
 	require.NoError(b.t, err)
-	for i := range p.Circuits {
-		p.Circuits[i].Dead = nil
-		p.Circuits[i].Admitted, p.Circuits[i].ChangedAt, p.Circuits[i].OpenedAt = nil, time.Time{}, time.Time{} // ignore the fields that depend on when a later statement ran
+	p.OfKey, _, err = b.Circuits(ctx, queries.CircuitsFilter{AsOf: m, RoutingKey: new("k2")})
+	require.NoError(b.t, err)
+	for _, list := range [][]queries.Circuit{p.Circuits, p.OfKey} {
+		for i := range list {
+			list[i].Dead = nil // documented as absent in the past
+		}
 	}
+	if m == nil {
+		p.Declared, err = b.Declared(ctx)
+		p.Declared.Points = nil // documented as absent in the past
+	} else {
+		p.Declared, err = b.DeclaredAsOf(ctx, *m)
+	}
+	require.NoError(b.t, err)
 	for _, id := range watch {
 		var message queries.Message
 		if m == nil {
@@ -64,9 +84,9 @@ func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture 
 		} else {
 			message, err = b.MessageAsOf(ctx, id, *m)
 		}
-		p.States[id.String()] = message.State
+		p.Single[id.String()] = message
 		if err != nil {
-			p.States[id.String()] = queries.State(code(err))
+			p.Single[id.String()] = code(err)
 		}
 	}
 	return p
@@ -113,7 +133,7 @@ func TestG1AsOfIsWhatWasThen(t *testing.T) {
 		case 0, 1, 2:
 			messages := numbered(1 + random.IntN(5))
 			for i := range messages {
-				messages[i].RoutingKey = fmt.Sprint("k", random.IntN(3))
+				messages[i].RoutingKey = []string{"", "k1", "k2"}[random.IntN(3)]
 			}
 			if published := b.publish(queue, messages...); len(watch) < watched {
 				watch = append(watch, published[0])
@@ -129,10 +149,11 @@ func TestG1AsOfIsWhatWasThen(t *testing.T) {
 		case 6:
 			receipts()
 		case 7:
-			_, err := b.pool.Exec(t.Context(), `select leat.recover_all($1)`, queue)
+			_, err := b.pool.Exec(t.Context(), `select leat.recover_all($1),
+				(select leat.recover('f', array[min(message_id)]) from leat.dead_letters where queue = 'f' having count(*) > 0)`, queue)
 			require.NoError(t, err)
 		case 8:
-			_, err := b.pool.Exec(t.Context(), `select leat.close_circuit('f', 'k1', true), leat_core.take_snapshot(leat_core.settled_position() - 1)`)
+			_, err := b.pool.Exec(t.Context(), `select leat.close_circuit('f', 'k1', true), leat_core.take_snapshot(leat_core.settled_position() - 1), leat_core.index_keys(0)`)
 			require.NoError(t, err)
 		default:
 			if step%3 == 0 {
@@ -157,7 +178,7 @@ func TestG1AsOfIsWhatWasThen(t *testing.T) {
 		for _, m := range []queries.Moment{byPosition, byTime} {
 			known := make([]eventstore.MessageID, 0, watched)
 			for _, id := range watch {
-				if _, ok := want.States[id.String()]; ok {
+				if _, ok := want.Single[id.String()]; ok {
 					known = append(known, id)
 				}
 			}

@@ -73,6 +73,20 @@ func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete b
 	}, complete, err
 }
 
+// whyBehind tells why the "causes" projection lags: most of the events that it lacks follow an open transaction, which
+// it cannot pass, or it is slow or stopped.
+func (q *Queries) whyBehind(ctx context.Context) (string, error) {
+	var indexed eventstore.Position
+	settled, drawn, _, err := q.now(ctx)
+	if err == nil {
+		err = q.pool.QueryRow(ctx, causesIndexSQL).Scan(nil, &indexed)
+	}
+	if drawn-settled > settled-indexed {
+		return behindTransaction, err
+	}
+	return behindProjection, err
+}
+
 // Effects returns the messages caused by any of the given messages, in ID order, up to limit. The error is busy if the
 // "causes" projection lags too far to find them all.
 func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, limit int) (effects []eventstore.MessageID, err error) {
@@ -82,6 +96,9 @@ func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, li
 			return err
 		}
 		if !complete {
+			if why, _ := q.whyBehind(ctx); why == behindTransaction {
+				return eventstore.NewError(eventstore.Busy, "Not all effects can be found while a transaction that has published is open. leat doctor names it.")
+			}
 			return eventstore.NewError(eventstore.Busy, "The projection causes is too far behind to find all effects. leat projection list shows its lag.")
 		}
 		effects, err = find(ctx, causes, limit)

@@ -55,7 +55,7 @@ select r.channel_id,
        r.opened_at,
        r.changed_at,
        r.probe_at,
-       r.admitted,
+       array(select distinct unnest(r.admitted) order by 1),
        null::bigint
 from leat.circuits r
 join leat.channels c on c.id = r.channel_id and c.deleted_at is null

@@ -12,7 +12,7 @@ import (
 // causes of the dead letters that they replace.
 type EffectCounts struct {
 	ByChannel map[string]int64 // by the channel to which they were published; an effect counts for each of its given causes
-	Behind    bool             // the newest effects are missing, because the "causes" projection lags too far
+	Behind    string           // why the newest effects are missing: "transaction", "projection" or ""
 
 	q   *Queries
 	log *liveEffectLog
@@ -52,7 +52,11 @@ func (c *EffectCounts) open(ctx context.Context) (err error) {
 	if err := c.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
 		return err
 	}
-	c.Behind = h.Seen < end
+	if h.Seen < end {
+		if c.Behind, err = c.q.whyBehind(ctx); err != nil {
+			return err
+		}
+	}
 	c.log, err = newLiveEffectLog(ctx, c.q, reach{begin, h.Seen}, h.Seen)
 	return err
 }

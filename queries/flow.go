@@ -40,6 +40,7 @@ type Flow struct {
 	Messages  []FlowMessage // sorted by ID, so causes precede their effects within the page
 	Next      string        // cursor of the next page; "" on the last one
 	Truncated bool          // the flow may have messages that no page includes
+	Behind    string        // why the newest effects are missing: "transaction", "projection" or ""
 }
 
 // FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are
@@ -74,7 +75,10 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 		if err != nil {
 			return err
 		}
-		flow, err = newFlowWalk(q, f, after).read(ctx, b)
+		w := newFlowWalk(q, f, after)
+		if flow, err = w.read(ctx, b); err == nil && w.indexLags {
+			flow.Behind, err = q.whyBehind(ctx)
+		}
 		return err
 	})
 	return flow, wrap(err, "read the flow of message %d", id)

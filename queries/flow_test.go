@@ -90,6 +90,7 @@ func TestFlowInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what the
 	chain = append(chain, f.chain(chain[3], 2)...)
 	_, flow := f.page(chain[0], queries.FlowFilter{})
 	require.True(t, flow.Truncated, "the projection has not read the closed partitions")
+	require.Equal(t, "projection", flow.Behind)
 	_, err := f.Effects(t.Context(), chain, 10)
 	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.Busy})
 	f.project()
@@ -109,6 +110,24 @@ func TestFlowInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what the
 	ids, flow := f.page(chain[2], queries.FlowFilter{})
 	require.Equal(t, chain, ids)
 	require.False(t, flow.Truncated)
+}
+
+// An open transaction holds up the index of causes. The flow says so, instead of seeming too large.
+func TestFlowBehindATransaction(t *testing.T) {
+	t.Parallel()
+	f := newFlows(t)
+	order := f.chain(0, 1)[0]
+	f.project()
+	tx, err := f.pool.Begin(t.Context())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, tx.Rollback(t.Context())) }()
+	_, err = tx.Exec(t.Context(), `select leat.publish('q', 'x')`)
+	require.NoError(t, err)
+	f.do(`insert into leat.events (kind) select 'log.archived' from generate_series(1, 100000)`)
+	_, flow := f.page(order, queries.FlowFilter{})
+	require.Equal(t, "transaction", flow.Behind)
+	_, err = f.Effects(t.Context(), []eventstore.MessageID{order}, 10)
+	require.ErrorContains(t, err, "transaction")
 }
 
 // Retention removes dropped messages from the "causes" projection. Flow queries still work for the retained messages.

@@ -58,6 +58,7 @@ func (c *Client) WaitForFlow(ctx context.Context, id domain.MessageID, timeout t
 			return flow, err
 		}
 		flow.Messages, flow.NextCursor, flow.Truncated = append(flow.Messages, page.Messages...), page.NextCursor, flow.Truncated || page.Truncated
+		flow.Behind = cmp.Or(flow.Behind, page.Behind)
 	}
 	slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
 	if flow.Outcome != api.FlowFinished {

@@ -62,7 +62,7 @@ func (s *server) getFlow(c *call) error {
 	if err != nil {
 		return err
 	}
-	response.NextCursor, response.Truncated = c.cursor(flow.Next), flow.Truncated
+	response.NextCursor, response.Truncated, response.Behind = c.cursor(flow.Next), flow.Truncated, flow.Behind
 	var channels []string
 	for _, step := range response.Unfinished {
 		channels = append(channels, step.Channel)

@@ -87,7 +87,7 @@ func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flo
 	case hidden[queries.StepPending]:
 		flow.Outcome, flow.Summary = api.FlowPending, foreign+"is not finished."
 	case progress.Unconfirmed:
-		flow.Outcome, flow.Summary = api.FlowPending, "The flow may have more messages: it still grows, or the projection causes is far behind."
+		flow.Outcome, flow.Summary = api.FlowPending, "The flow may have more messages: it still grows, a transaction that has published is open, or the projection causes is far behind."
 	default:
 		flow.Outcome, flow.Summary = api.FlowFinished, "The flow is finished."
 	}

@@ -203,17 +203,20 @@ func (t *reconcileTotal) table(out *table) {
 	out.row("as of", fmt.Sprintf("%s, position %d", cellText(t.AsOf), t.AsOfPosition))
 }
 
+// behindReasons explains why a response does not cover the newest events.
+var behindReasons = map[string]string{
+	"transaction": "a transaction that has published is still open; see leat doctor",
+	"projection":  "the projection causes is behind; see leat projection list",
+}
+
 // warn prints which parts of the log the reconciliation could not check, so that a partial result is not mistaken for a
 // complete one.
 func (t *reconcileTotal) warn(w io.Writer, request *api.ReconcileRequest) {
 	if t.Dropped {
 		fmt.Fprintf(w, "leat: messages before position %d are not checked: retention has dropped them\n", t.From)
 	}
-	switch t.Behind {
-	case "transaction":
-		fmt.Fprintf(w, "leat: events after position %d are not judged: a transaction that has published is still open; see leat doctor\n", t.AsOfPosition)
-	case "projection":
-		fmt.Fprintf(w, "leat: events after position %d are not judged: the projection causes is behind; see leat projection list\n", t.AsOfPosition)
+	if t.Behind != "" {
+		fmt.Fprintf(w, "leat: events after position %d are not judged: %s\n", t.AsOfPosition, behindReasons[t.Behind])
 	}
 	if t.Messages == 0 {
 		fmt.Fprintf(w, "leat: nothing was checked: %s has no such message up to %s\n", request.Source, cellText(t.AsOf))

@@ -160,8 +160,8 @@ func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, 
 	if p := republish.Preview; p != nil && int64(len(p.Messages)) < republish.Messages {
 		fmt.Fprintf(c.errs, "leat: only the first %d messages are listed; --limit lists more\n", len(p.Messages))
 	}
-	if p := republish.Preview; p != nil && p.Behind {
-		fmt.Fprintln(c.errs, "leat: the newest effects are not counted: the projection causes is behind; see leat projection list")
+	if p := republish.Preview; p != nil && p.Behind != "" {
+		fmt.Fprintln(c.errs, "leat: the newest effects are not counted:", behindReasons[p.Behind])
 	}
 	if err == nil && republish.ID != 0 && republish.Gone > 0 {
 		return errSomeStay

@@ -23,7 +23,7 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 			return flow, err
 		}
 		flow.Messages, flow.NextCursor = append(flow.Messages, page.Messages...), page.NextCursor
-		flow.Truncated = flow.Truncated || page.Truncated
+		flow.Truncated, flow.Behind = flow.Truncated || page.Truncated, cmp.Or(flow.Behind, page.Behind)
 		if f.Cursor, f.Limit = page.NextCursor, f.Limit-len(page.Messages); f.Cursor == "" || f.Limit <= 0 {
 			slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
 			return flow, nil
@@ -62,7 +62,9 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait time.
 		if flow.NextCursor != "" {
 			t.row("there are more distant messages: run the command again with --cursor " + flow.NextCursor)
 		}
-		if flow.Truncated {
+		if flow.Behind != "" {
+			t.row("the newest messages of the flow may be missing: " + behindReasons[flow.Behind])
+		} else if flow.Truncated {
 			t.row("the flow is too large to follow to all its ends: trace one of its outer messages")
 		}
 	}), failure)

@@ -83,6 +83,9 @@ func TestHistory(t *testing.T) {
 	l.atEachPlace("a queue's messages as of a position", func(m moment) {
 		require.Equal(t, min(l.batch, 100), messagesIn(t, l.broker.Get(fmt.Sprintf("/v1/queues/orders/messages?asOf=%d&limit=%d", m.position, min(l.batch, 100)))))
 	})
+	l.atEachPlace("a key's messages as of a position", func(m moment) {
+		require.Equal(t, 1, messagesIn(t, l.broker.Get(fmt.Sprintf("/v1/queues/orders/messages?asOf=%d&routingKey=%s", m.position, m.key))))
+	})
 	l.atEachPlace("a search of the whole log by key", func(m moment) {
 		require.Equal(t, 2, messagesIn(t, l.broker.Sendf("POST /v1/find", `{"routingKey": %q, "from": 1}`, m.key)))
 	})
@@ -91,6 +94,8 @@ func TestHistory(t *testing.T) {
 	})
 	l.restart()
 	l.measure("reconcile", "middle", l.reconcile)
+	l.restart()
+	l.measure("a recall's dry run for an hour", "middle", l.recall)
 	for _, part := range []struct{ name, relations string }{{"view snapshots", snapshotRelations}, {"key index", keyIndexRelations}} {
 		bytes := l.number(`select sum(pg_total_relation_size(r))::bigint from (` + part.relations + `) s (r)`)
 		fmt.Fprintf(t.Output(), historyRow, part.name, "", "", "", "", fmt.Sprintf("%.2f%% of the log's disk", 100*float64(bytes)/float64(logBytes)))
@@ -266,6 +271,21 @@ func (l *longLog) reconcile() string {
 	after, _ := usage(l.T, l.postgres, l.broker)
 	require.Positive(l, messages)
 	return fmt.Sprintf("%d messages, %.0f per CPU second", messages, float64(messages)/(after-before).Seconds())
+}
+
+// recall previews the orders that were acked in the hour after the middle of the log, and counts their invoices.
+func (l *longLog) recall() string {
+	since, began := l.moments[1][0].at.UTC(), time.Now()
+	before, _ := usage(l.T, l.postgres, l.broker)
+	got := clitest.Decode[api.Republish](l, l.broker.Sendf("POST /v1/republishes",
+		`{"source": "orders", "target": "orders", "ackedBy": "sql:*", "since": %q, "until": %q, "again": true, "dryRun": true}`,
+		since.Format(time.RFC3339Nano), since.Add(time.Hour).Format(time.RFC3339Nano)))
+	took := time.Since(began)
+	after, _ := usage(l.T, l.postgres, l.broker)
+	require.Positive(l, got.Messages)
+	require.Equal(l, []api.ChannelEffects{{Channel: "invoices", Messages: got.Messages}}, got.Preview.Effects)
+	share := 100_000 / float64(got.Messages)
+	return fmt.Sprintf("%d acks, %.2f s and %.2f CPU seconds per 100,000", got.Messages, took.Seconds()*share, (after-before).Seconds()*share)
 }
 
 // measure prints a row with the slowest run, the peak memory during all runs, and the note that the last run returns.
