@@ -12,6 +12,7 @@ import (
 	"errors"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"strings"
 	"sync"
 	"time"
@@ -28,13 +29,9 @@ import (
 const Cookie = "leat_session"
 
 // CookieName returns the name of the session cookie. Browsers share cookies among all ports of a host, so the name has
-// the ID of the log, and tells a copy of the database from its original.
-func (g *Guard) CookieName(ctx context.Context) (string, error) {
-	log, err := g.config.Queries.LogIdentity(ctx)
-	if log.Copy {
-		return g.cookiePrefix() + "_copy", err
-	}
-	return g.cookiePrefix(), err
+// the ID of the log. It also has the port, because a copy of the database has the same ID but its own sessions.
+func (g *Guard) CookieName(r *http.Request) string {
+	return strings.TrimSuffix(g.cookiePrefix()+"_"+(&url.URL{Host: r.Host}).Port(), "_")
 }
 
 func (g *Guard) cookiePrefix() string { return Cookie + "_" + string(g.config.LogID) }

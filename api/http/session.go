@@ -48,22 +48,18 @@ func (s *server) beginSession(c *call) error {
 
 // logIn starts a session for the caller and sets the session cookie.
 func (s *server) logIn(c *call) (ends time.Time, err error) {
-	name, err := s.Access.CookieName(c.ctx())
-	if err != nil {
-		return ends, err
-	}
 	secret := commands.NewSecret()
 	if ends, err = s.Commands.BeginSession(c.ctx(), c.actor, c.identity.Session(secret)); err != nil {
 		return ends, err
 	}
 	s.changed(c)
-	http.SetCookie(c.w, sessionCookie(c.r, name, secret.Reveal(), ends))
+	http.SetCookie(c.w, s.sessionCookie(c.r, secret.Reveal(), ends))
 	return ends, nil
 }
 
-func sessionCookie(r *http.Request, name, value string, ends time.Time) *http.Cookie {
+func (s *server) sessionCookie(r *http.Request, value string, ends time.Time) *http.Cookie {
 	return &http.Cookie{ //nolint:gosec // without TLS, browsers would refuse a secure cookie
-		Name: name, Value: value, Path: "/", Expires: ends,
+		Name: s.Access.CookieName(r), Value: value, Path: "/", Expires: ends,
 		HttpOnly: true, SameSite: http.SameSiteStrictMode,
 		Secure: isSecure(r),
 	}
@@ -80,16 +76,12 @@ var endSessionDoc = operation{
 }
 
 func (s *server) endSession(c *call) error {
-	name, err := s.Access.CookieName(c.ctx())
-	if err != nil {
-		return err
-	}
 	if login := c.identity.Login(); login != "" {
 		if err := s.Commands.EndSession(c.ctx(), c.actor, login); err != nil {
 			return err
 		}
 	}
-	http.SetCookie(c.w, sessionCookie(c.r, name, "", time.Unix(1, 0)))
+	http.SetCookie(c.w, s.sessionCookie(c.r, "", time.Unix(1, 0)))
 	return s.done(c)
 }
 
