@@ -24,12 +24,13 @@ type Mirrors struct {
 	Event    func(*queries.Event) api.Event // encodes the events that a log mirror sends
 	Broker   string                         // id of this broker in leat.brokers
 	Logger   *slog.Logger
+	LogID    eventstore.LogID // which each message names; optional
 }
 
 // Run works until the context ends. While the database is unavailable, it tries again.
 func (m *Mirrors) Run(ctx context.Context) error {
 	runner := mirrors.Runner{
-		Pool: m.Queries.Pool(), Logger: m.Logger, Assigned: m.assigned, Resolve: resolve,
+		Pool: m.Queries.Pool(), Logger: m.Logger, LogID: m.LogID, Assigned: m.assigned, Resolve: resolve,
 		Subscribe: func(ctx context.Context, request eventstore.SubscribeRequest) (mirrors.Subscription, error) {
 			return m.Streams.Subscribe(ctx, request)
 		},

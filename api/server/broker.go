@@ -101,6 +101,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	subscriptions := streams{b.hub, b.commands, telemetry.traces}
 	b.mirrors = &mirrors.Mirrors{
 		Commands: b.commands, Queries: reader, Streams: subscriptions, Head: b.head, Event: httpapi.EventOf, Broker: id, Logger: logger,
+		LogID: config.logID,
 	}
 	input := budget.New(config.InputBudget)
 	telemetry.metrics.MustRegister(inputGauge(input))

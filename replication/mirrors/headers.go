@@ -7,7 +7,10 @@ import (
 	"unicode"
 )
 
-const positionHeader = "Leat-Position"
+const (
+	positionHeader = "Leat-Position"
+	logHeader      = "Leat-Log"
+)
 
 type header struct{ name, value string }
 
@@ -15,6 +18,9 @@ type header struct{ name, value string }
 // target supports it. All others are encoded together as JSON in the Leat-Headers header.
 func (m *message) headers(carries func(header) bool) []header {
 	list := append(slices.Clip(m.own), header{positionHeader, m.position.String()})
+	if m.log != "" {
+		list = append(list, header{logHeader, string(m.log)})
+	}
 	var rest map[string]json.RawMessage
 	if len(m.published) == 0 || json.Unmarshal(m.published, &rest) != nil {
 		return list // stored headers are always a JSON object

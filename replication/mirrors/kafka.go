@@ -137,7 +137,7 @@ func (k *kafkaTarget) commit(ctx context.Context, last message) error {
 		return err
 	}
 	partition := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-	partition.Offset, partition.Metadata = int64(last.position.Offset), new(last.position.String())
+	partition.Offset, partition.Metadata = int64(last.position.Offset), new(last.id())
 	commit := kmsg.NewPtrTxnOffsetCommitRequest()
 	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = k.id, id, epoch, k.id
 	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: k.topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{partition}}}

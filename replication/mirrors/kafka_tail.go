@@ -42,25 +42,28 @@ func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
 	slices.SortFunc(records, func(a, b *kgo.Record) int { return a.Timestamp.Compare(b.Timestamp) })
 	for _, r := range records {
 		found.ends[r.Partition] = r.Offset + 1
-		if at := positionOf(r); at != nil && (found.last == nil || at.Epoch != found.last.Epoch || at.Offset > found.last.Offset) {
-			found.last = at
+		if at, log := positionOf(r); at != nil && (found.last == nil || log != found.log || at.Epoch != found.last.Epoch || at.Offset > found.last.Offset) {
+			found.last, found.log = at, log
 		}
 	}
 	found.empty = len(records) == 0
 	if committed != "" && !found.blank() && (found.last == nil || len(found.ends) > 1) { // prefer the committed position: the newest record may expire before older ones elsewhere
-		found.last, err = parsePosition(committed)
+		found.last, found.log, err = parseID(committed)
 	}
 	return found, err
 }
 
 // positionOf returns nil for a record that no mirror has written.
-func positionOf(r *kgo.Record) (at *eventstore.StreamPosition) {
+func positionOf(r *kgo.Record) (at *eventstore.StreamPosition, log eventstore.LogID) {
 	for _, h := range r.Headers {
-		if h.Key == positionHeader {
+		switch h.Key {
+		case positionHeader:
 			at, _ = parsePosition(string(h.Value))
+		case logHeader:
+			log = eventstore.LogID(h.Value)
 		}
 	}
-	return at
+	return at, log
 }
 
 // describe finds the topic's partitions. Kafka creates a missing topic if its settings allow that.

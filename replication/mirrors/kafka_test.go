@@ -16,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"leat/eventstore"
 )
 
 func fakeKafka(t *testing.T, options ...kfake.Opt) (*kfake.Cluster, Address) {
@@ -84,6 +86,30 @@ func copyTo(ctx context.Context, address Address, times ...time.Time) (*kgo.Reco
 		return nil, err
 	}
 	return records[0], nil
+}
+
+func TestKafkaRemembersTheLog(t *testing.T) {
+	t.Parallel()
+	_, address := newTopic(t, nil)
+	to, err := openKafka(t.Context(), address)
+	require.NoError(t, err)
+	defer to.close()
+	found, err := to.tail(t.Context())
+	require.NoError(t, err)
+	for _, log := range []eventstore.LogID{"", "0123456789abcdef"} { // an earlier release names no log
+		last := message{log: log, position: eventstore.StreamPosition{Epoch: 1, Offset: 7}, time: time.Now()}
+		_, err = to.write(t.Context(), []message{last}, found.ends)
+		require.NoError(t, err)
+		found, err = to.tail(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []any{&last.position, log}, []any{found.last, found.log})
+
+		committed, err := to.(*kafkaTarget).committed(t.Context()) // outlasts the records
+		require.NoError(t, err)
+		position, named, err := parseID(committed)
+		require.NoError(t, err)
+		require.Equal(t, []any{&last.position, log}, []any{position, named})
+	}
 }
 
 func TestKafkaLogin(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 type Runner struct {
 	Pool   *pgxpool.Pool
 	Logger *slog.Logger
+	LogID  eventstore.LogID
 	// Assigned lists the mirrors that this broker has to run now.
 	Assigned func(context.Context) ([]Mirror, error)
 	// Resolve turns the URL of a target into its address.

@@ -165,7 +165,7 @@ func (n *natsTarget) send(m *message, after int64, chained bool) (jetstream.PubA
 	for _, h := range m.headers(m.fitsNATS) {
 		out.Header[h.name] = []string{h.value}
 	}
-	id := m.position.String()
+	id := m.id()
 	if time.Now().Before(n.refillUntil) {
 		id = fmt.Sprint(id, "@", after+1)
 	}

@@ -50,7 +50,7 @@ func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 			}
 		default:
 			if found.last, err = parsePosition(m.Header.Get(positionHeader)); err == nil {
-				found.empty, found.sequence = false, sequence
+				found.empty, found.sequence, found.log = false, sequence, eventstore.LogID(m.Header.Get(logHeader))
 			} else if sequence == n.end {
 				return found, err
 			}

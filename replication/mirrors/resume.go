@@ -3,6 +3,7 @@ package mirrors
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"leat/eventstore"
 )
@@ -19,6 +20,9 @@ const unknown = -1
 
 // resume decides where copying continues.
 func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint, err error) {
+	if w.LogID.Foreign(found.log) { // its offsets say nothing about this log, although the epochs may be equal
+		return at, fmt.Errorf("the target has the messages of another log, %s: %w", found.log, errOtherLog)
+	}
 	at = checkpoint{epoch: s.epoch, first: s.next, ends: found.ends}
 	if s.own {
 		at.first, at.lost = s.last.first, s.last.lost

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"strings"
 	"time"
 
 	"leat/eventstore"
@@ -24,12 +25,16 @@ type Address struct {
 // message is a stream message or log event, prepared for writing to a mirror's target.
 type message struct {
 	position  eventstore.StreamPosition // for an event, the offset is its position in the log
+	log       eventstore.LogID
 	key       string
 	own       []header        // the headers that the mirror adds
 	published json.RawMessage // the publisher's headers
 	payload   []byte
 	time      time.Time
 }
+
+// id identifies the message among those of all logs, as "log:epoch:offset".
+func (m *message) id() string { return strings.TrimPrefix(string(m.log)+":"+m.position.String(), ":") }
 
 // size estimates the message's bytes on the wire.
 func (m *message) size() int { return 200 + len(m.key) + len(m.published) + len(m.payload) }
@@ -49,6 +54,7 @@ type target interface {
 // tail describes the end of a target.
 type tail struct {
 	last  *eventstore.StreamPosition // source position of the last mirrored message; nil if unknown
+	log   eventstore.LogID           // the log of that message; "" if unknown, as for one that an earlier release wrote
 	ends  []int64                    // end offsets by partition; expiry and purges do not lower them
 	empty bool                       // the last mirrored messages are gone, or there never were any
 
@@ -70,6 +76,17 @@ func shorter(a, b []int64) bool {
 }
 
 var errForeign = errors.New("the last message of the target is not of a mirror like this one: each mirror needs a target of its own")
+
+var errOtherLog = errors.New("each mirror needs a target of its own")
+
+// parseID parses the result of message.id.
+func parseID(text string) (position *eventstore.StreamPosition, log eventstore.LogID, err error) {
+	if first, rest, _ := strings.Cut(text, ":"); strings.Contains(rest, ":") {
+		log, text = eventstore.LogID(first), rest
+	}
+	position, err = parsePosition(text)
+	return position, log, err
+}
 
 func parsePosition(text string) (*eventstore.StreamPosition, error) {
 	position, err := eventstore.ParseStreamPosition(text)

@@ -47,6 +47,9 @@ func (w *worker) attempt(ctx context.Context) (pause time.Duration, err error) {
 		return 0, nil //nolint:nilerr // neither is a failure
 	case errors.Is(err, pgx.ErrNoRows): // the mirror was stopped or declared again
 		return retryEvery, nil
+	case errors.Is(err, errOtherLog): // at Kafka, each attempt interrupts the mirror of that log
+		w.report(ctx, err.Error())
+		return time.Minute, err
 	default:
 		w.report(ctx, err.Error())
 		return retryEvery, err
@@ -91,6 +94,9 @@ func (w *worker) copy(ctx context.Context, from source, to target) error {
 	var savedAt time.Time
 	for probedAt := time.Now(); ; {
 		messages, after, err := from.next(ctx)
+		for i := range messages {
+			messages[i].log = w.LogID
+		}
 		for err == nil && len(messages) > 0 {
 			messages, err = w.write(ctx, to, messages)
 		}
