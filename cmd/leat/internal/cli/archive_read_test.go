@@ -260,6 +260,12 @@ func TestBrokerWithTheWrongArchive(t *testing.T) {
 	a.Leat("archive", "--to", own)
 	other.closePartition()
 	other.Leat("archive", "--to", foreign)
+	other.Leat("channel", "declare", "imported")
+	other.Leat("republish", "start", "shop", "imported", "--archive", own)
+	imported := other.Take("imported")
+	require.Empty(t, imported.CausedBy)
+	require.Contains(t, other.Leat("trace", imported.MessageID.String()),
+		fmt.Sprintf("the flow began in another log: message %d was caused by %s of the log %s", imported.MessageID, a.ada, a.SQL(`select leat.log_id()`)))
 	old, err := eventstore.ParseMessageID(a.eve)
 	require.NoError(t, err)
 	continued := func(dir string) *queries.Queries {

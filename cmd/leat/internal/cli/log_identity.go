@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -43,4 +44,13 @@ func foreignCausesRow(t *table, id domain.MessageID, causes *domain.ForeignCause
 	if causes != nil {
 		t.row(fmt.Sprintf("the flow began in another log: message %d was caused by %s of the log %s", id, idList(causes.MessageIDs), plain(string(causes.Log))))
 	}
+}
+
+// withForeignCause returns the headers of a message with a cause in another log. Every release stores that header as it is.
+func withForeignCause(headers json.RawMessage, log domain.LogID, cause domain.MessageID) json.RawMessage {
+	members := map[string]json.RawMessage{}
+	_ = json.Unmarshal(headers, &members) // stored headers are an object, or absent
+	members[api.ForeignCausesHeader], _ = json.Marshal(domain.ForeignCauses{Log: log, MessageIDs: []domain.MessageID{cause}}.String())
+	headers, _ = api.Marshal(members)
+	return headers
 }

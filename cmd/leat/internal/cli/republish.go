@@ -51,7 +51,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 			"log:\n\n" +
 			"  - Each new message names the archived one as its cause, if the archive is of this broker's log. So it appears\n" +
 			"    in that message's flow and not in its lineage, and an erasure of the old message reaches it only with\n" +
-			"    --with-effects.\n" +
+			"    --with-effects. From the archive of another log, that cause is foreign: it is shown, and never looked up.\n" +
 			"  - The user needs the right to publish to the target, and to read the whole log. The command looks there for\n" +
 			"    erasures that have not reached the archive yet, and skips those messages. It looks once, when it starts.\n" +
 			"  - The target's limits and rules for producers apply. A dry run does not follow its links.\n" +

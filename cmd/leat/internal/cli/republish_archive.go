@@ -31,7 +31,8 @@ type archivedRepublish struct {
 	result  api.Republish
 	target  api.Channel
 	log     archive.Comparison
-	caused  bool // each new message records the archived original as its cause
+	caused  bool             // each new message records the archived original as its cause
+	foreign eventstore.LogID // the log of the archive, if that is known and is not the broker's
 	count   func(int)
 
 	batch []api.Message
@@ -54,6 +55,11 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	}
 	if r.log, err = reader.Compare(c.ctx(), c.log()); err != nil {
 		return err
+	}
+	if !r.log.Same {
+		if r.foreign, err = reader.LogID(c.ctx()); err != nil {
+			return err
+		}
 	}
 	session, err := c.broker.Session(c.ctx())
 	if err != nil {
@@ -108,6 +114,8 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 	}
 	if r.caused {
 		message.CausedBy = []eventstore.MessageID{m.ID}
+	} else if r.foreign != "" {
+		message.Headers = withForeignCause(m.Headers, r.foreign, m.ID)
 	}
 	if len(r.batch) == 0 {
 		r.next = m.Position

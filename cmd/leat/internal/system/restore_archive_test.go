@@ -240,11 +240,21 @@ func TestUpgradeAndRestoreAfterRetention(t *testing.T) {
 		old.Stop(syscall.SIGTERM)
 		restored, notes := restoreArchive(t, dir)
 		require.Equal(t, want, clitest.InDatabase(t, restored, stateSQL))
-		if clitest.InDatabase(t, url, `select 1 from leat.events where kind::text = 'catalog.snapshot'`) == "" {
+		const logSQL = `select leat.log_id()`
+		first, inferred := clitest.InDatabase(t, restored, logSQL), clitest.InDatabase(t, url, `select 1 from leat.events where kind::text = 'catalog.snapshot'`) == ""
+		if inferred {
 			require.Contains(t, notes, "default policies: jobs (queue), prices (stream).")
 		}
 
 		broker := serveProcess(t, "--database-url", url)
+		if !inferred { // otherwise the archive has nothing of the first channel
+			require.Equal(t, broker.SQL(logSQL), first, "an old archive and the upgraded original agree on the log ID")
+			reader, err := archive.NewReader(t.Context(), dir)
+			require.NoError(t, err)
+			archived, err := reader.LogID(t.Context())
+			require.NoError(t, err)
+			require.EqualValues(t, first, archived)
+		}
 		broker.Leat("verify")
 		broker.Leat("rebuild")
 		require.Equal(t, point.Epoch, clitest.Decode[api.Point](t, broker.Get("/v1/streams/prices/points/board")).Epoch)
@@ -252,6 +262,7 @@ func TestUpgradeAndRestoreAfterRetention(t *testing.T) {
 		restored, _ = restoreArchive(t, dir)
 		verifyRestored(t, restored)
 		require.Equal(t, want, clitest.InDatabase(t, restored, stateSQL))
+		require.Equal(t, broker.SQL(logSQL), clitest.InDatabase(t, restored, logSQL))
 		require.Equal(t, "7", clitest.InDatabase(t, restored, `select max_deliveries from leat.channels where name = 'jobs'`))
 	})
 }

@@ -16,6 +16,7 @@ func TestRestoreKeptEvents(t *testing.T) {
 	pool, database := dbtest.NewURL(t)
 	broker := serveProcess(t, "--database-url", database, "--projections=false")
 	before, after := t.TempDir(), t.TempDir()
+	broker.Leat("log", "name", "production")
 	broker.Leat("channel", "declare", "jobs")
 	broker.Sendf("PUT /v1/channels/ledger", `{"kind":"stream"}`)
 	for _, name := range []string{"Ada", "Bob"} { // publish through two successive exchanges of the same name, deleting each
@@ -42,6 +43,7 @@ func TestRestoreKeptEvents(t *testing.T) {
 		require.NotContains(t, broker.Leat("log", "--archive", dir), `"payload":"Bob"`)
 		restored, _ := restoreArchive(t, dir)
 		require.Equal(t, broker.SQL(heldSQL), clitest.InDatabase(t, restored, heldSQL))
+		require.Equal(t, broker.SQL(`select leat.log_id()`)+"production", clitest.InDatabase(t, restored, `select id || name from leat.log_identity`))
 		verifyRestored(t, restored)
 	}
 
