@@ -64,6 +64,12 @@ interface Options<T> {
   step?: (soFar: T) => void
 }
 
+/**
+ * The log of the first response. Later requests name it, so that a page that stays open cannot change another
+ * database that has taken over the address.
+ */
+export let knownLog: string | undefined
+
 /** Calls an operation. It throws a Refusal if the broker rejects the call or does not respond. */
 export async function call<M extends Method, P extends PathOf<M>>(
   method: M,
@@ -91,12 +97,14 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
       signal: options.signal,
       headers: {
         'Leat-Client': 'console',
+        ...(knownLog && { 'Leat-Log': knownLog }),
         ...(body === undefined ? {} : { 'Content-Type': 'application/json' }),
         ...(options.step && { Accept: 'application/x-ndjson' }),
         ...options.headers,
       },
       body: body === undefined ? undefined : write(body),
     })
+    knownLog ??= response.headers.get('Leat-Log') ?? undefined
     text = response.ok && options.step ? await lastLine(response, options.step) : await response.text()
   } catch (error) {
     if (options.signal?.aborted) {

@@ -6,6 +6,7 @@ import { useBrowserLocation, useSearch } from 'wouter-preact/use-browser-locatio
 import { address, call, type Schemas } from './api'
 import { queries, useGet } from './live'
 import { LogIn } from './log_in'
+import { LogLabel } from './ui/log_label'
 import { Loading, Page, Refused } from './ui/page'
 
 /** The pages by route, each loaded lazily. */
@@ -94,6 +95,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
           Leat
         </Link>
         <Search />
+        <LogLabel every={30} />
         <Person session={session} />
       </header>
       <nav aria-label="Pages" ref={nav}>

@@ -1,5 +1,5 @@
 import { useEffect, useState } from 'preact/hooks'
-import { call, type Refusal } from './api'
+import { call, knownLog, type Refusal } from './api'
 import { queries } from './live'
 import { Field } from './ui/command'
 import { Refused } from './ui/page'
@@ -39,6 +39,7 @@ export function LogIn() {
         <h1>
           <img src={new URL('./icon.svg', import.meta.url).href} alt="" width="32" height="32" /> Leat
         </h1>
+        <small>log {knownLog}</small>
         <Field name="Name" hint="Leave it empty to log in with a token.">
           <input name="name" autocomplete="username" autofocus />
         </Field>

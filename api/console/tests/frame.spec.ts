@@ -87,3 +87,17 @@ test('the broker goes away, and comes back', async ({ page, broker }) => {
   await broker.restart()
   await expect(page.getByText('The broker is not responding.')).toBeHidden(eventually)
 })
+
+test('pages and confirmations name the log, and a flow names the log where it began', async ({ page, own: broker }) => {
+  const { id } = await broker.api('PATCH', '/v1/log/identity', { name: 'production' })
+  await broker.api('PUT', '/v1/channels/invoices', {})
+  const [invoice] = await broker.publish('invoices', { payload: 1, causedBy: [7], headers: { 'leat-log': '0123456789abcdef' } })
+  await page.goto(`${broker.url}/messages/${invoice}`)
+  await expect(page.getByRole('banner')).toContainText(`productionlog ${id}`)
+  await expect(page.getByRole('region', { name: 'Flow' })).toContainText('was caused by 7 of the log 0123456789abcdef')
+
+  await broker.sql('update leat.home set needs_takeover = true')
+  await page.goto(`${broker.url}/channels/invoices`)
+  await page.getByRole('button', { name: /^Purge/ }).click()
+  await expect(page.getByRole('dialog')).toContainText(`productionlog ${id}This database is a copy`)
+})

@@ -46,7 +46,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
     return flow.error && flow.error.status !== 403 && flow.error.status !== 0 ? <Refused error={flow.error} /> : null
   }
   const { messages, nextCursor, truncated } = flow.data
-  if (scope === 'all' && !flow.isPlaceholderData && !messages.some((m) => m.causedBy)) {
+  if (scope === 'all' && !flow.isPlaceholderData && !messages.some((m) => m.causedBy || m.foreignCauses)) {
     return null
   }
   const partial = !!nextCursor || truncated
@@ -67,6 +67,15 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
           These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the
           flow, or run <code>leat trace {id} --flow</code>.
         </Note>
+      )}
+      {messages.map(
+        ({ messageId, foreignCauses: causes }) =>
+          causes && (
+            <Note key={messageId}>
+              The flow began in another log: message <MessageLink id={messageId} /> was caused by {causes.messageIds.join(', ')}{' '}
+              of the log <code>{causes.log}</code>.
+            </Note>
+          ),
       )}
       {steps.length > 0 && (
         <>

@@ -1,7 +1,7 @@
 import { memo } from 'preact/compat'
 import { useEffect, useLayoutEffect, useReducer, useRef, useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
-import { address, type Schemas } from '../api'
+import { address, knownLog, type Schemas } from '../api'
 import { useBusy } from '../busy'
 import { many, moment } from '../format'
 import { parse, write } from '../json'
@@ -76,7 +76,7 @@ class Tail {
       this.epoch > 0 ? { from: this.next, epoch: this.epoch } : { from: this.filter.from || Math.max(first, end - page) }
     const url = address('/v1/streams/{name}/subscribe', {
       path: { name: this.channel.name },
-      query: { ...place, key: this.filter.key || undefined, window: this.window },
+      query: { ...place, key: this.filter.key || undefined, window: this.window, log: knownLog },
     })
     const socket = new WebSocket(location.origin.replace('http', 'ws') + url)
     const get = (frame: Frame) => {

@@ -3,6 +3,7 @@ import { useEffect, useId, useRef, useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { Refusal } from '../api'
 import { refresh, useGet } from '../live'
+import { LogLabel } from './log_label'
 import { Note, Refused } from './page'
 
 interface CommandProps {
@@ -81,6 +82,7 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
         <dialog ref={dialog} aria-label={heading.current} onClose={closed} onCancel={(e) => running && e.preventDefault()}>
           <form onSubmit={submit}>
             <h2>{heading.current}</h2>
+            <LogLabel />
             {result === undefined ? (
               <fieldset disabled={running !== undefined}>{children}</fieldset>
             ) : (result as VNode)?.type === Note ? (
