@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/erasure"
 	"leat/queries"
 )
 
@@ -68,6 +69,16 @@ func TestEraseKeepsCircuit(t *testing.T) {
 	exec(t, b.pool, `select leat_core.checkpoint(0)`)
 	circuits := func() []string {
 		return texts(t, b.pool, `select routing_key from leat.circuits where state = 'open' order by routing_key collate "C"`)
+	}
+
+	// Residues select no message, and leave a circuit that still has one.
+	residues := []erasure.Residue{{Kind: "key", Channel: "q", Name: "other"}, {Kind: "offset", Channel: "unknown"}}
+	require.Zero(t, b.erase(commands.EraseRequest{Residues: residues}).Messages)
+	for _, bad := range []commands.EraseRequest{
+		{Residues: residues, IDs: ids}, {Residues: []erasure.Residue{{Kind: "key"}}}, {Residues: []erasure.Residue{{Kind: "other", Name: "x"}}},
+	} {
+		_, err := b.Erase(ctx, bad)
+		require.ErrorContains(t, err, "residues")
 	}
 
 	b.erase(commands.EraseRequest{IDs: ids[:1]})

@@ -36,10 +36,11 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 	)
 	db := f.guard.db
 	err := f.pool.QueryRow(ctx, ownerSQL).Scan(&location, &archivedTo, &restored, &copied, &db.ID, &db.Forked, &db.TakenOverAt, &db.Now)
-	moving := location == f.former
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return eventstore.FromPg(err)
-	} else if err != nil || !moving && location != dir.String() { // a broker with a different --archive setting has started meanwhile
+	}
+	moving := f.former != "" && location == f.former
+	if !moving && location != dir.String() { // a broker with a different --archive setting has started meanwhile
 		f.former = ""
 		return nil
 	}
