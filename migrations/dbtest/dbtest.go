@@ -159,6 +159,11 @@ func (e *environment) start(ctx context.Context) (err error) {
 	if e.admin, err = pgxpool.New(ctx, address); err != nil {
 		return err
 	}
+	if hostile() {
+		if _, err := e.admin.Exec(ctx, hostedOwnerSQL); err != nil {
+			return err
+		}
+	}
 	e.template = newName()
 	if err := e.create(ctx, e.template, "template0"); err != nil {
 		return err
@@ -225,7 +230,11 @@ func (e *environment) clone(t testing.TB, template string) *pgxpool.Pool {
 	require.NoError(t, err)
 	t.Cleanup(func() { closePool(t, pool) })
 	if hostile() {
-		MakeHostile(t, pool)
+		require.NoError(t, e.asSuperuser(t.Context(), name, func(admin *pgxpool.Pool) error {
+			MakeHostile(t, admin)
+			return nil
+		}))
+		pool.Reset()
 	}
 	return pool
 }
@@ -233,9 +242,14 @@ func (e *environment) clone(t testing.TB, template string) *pgxpool.Pool {
 // create makes a database. Copying the files takes less CPU than the default strategy, keeps the catalog cache files, and
 // adds nothing to the write-ahead log that other tests decode.
 func (e *environment) create(ctx context.Context, name, template string) error {
-	_, err := e.admin.Exec(ctx, fmt.Sprintf(
-		"create database %s template %s strategy file_copy encoding 'UTF8' locale 'C'", name, template))
-	return err
+	sql := fmt.Sprintf("create database %s template %s strategy file_copy encoding 'UTF8' locale 'C'", name, template)
+	if hostile() {
+		sql += " owner " + hostedOwner
+	}
+	if _, err := e.admin.Exec(ctx, sql); err != nil || !hostile() || template != "template0" {
+		return err
+	}
+	return e.asSuperuser(ctx, name, func(admin *pgxpool.Pool) error { return RefuseFunctions(ctx, admin) })
 }
 
 // drop drops a database. A database with logical slots cannot be dropped while sessions
@@ -260,6 +274,12 @@ func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Po
 		return nil, err
 	}
 	address.Path = "/" + database
+	if hostile() {
+		query := address.Query()
+		query.Del("user")
+		query.Del("password")
+		address.User, address.RawQuery = url.UserPassword(hostedOwner, hostedOwner), query.Encode()
+	}
 	config, err := PoolConfig(address.String())
 	if err != nil {
 		return nil, err

@@ -13,7 +13,8 @@ import (
 	"leat/eventstore/pgsession"
 )
 
-// HostileEnv names the environment variable that, if not empty, applies MakeHostile to every test database.
+// HostileEnv names the environment variable that, if not empty, applies MakeHostile to every test database. Those on the
+// shared server then also behave as a hosted one: their owner is no superuser, and RefuseFunctions applies.
 const HostileEnv = "LEAT_TEST_HOSTILE"
 
 // HostileSettings are defaults that a server may have for another application, and that Leat must not inherit.
@@ -51,6 +52,59 @@ func MakeHostile(t testing.TB, pool *pgxpool.Pool) {
 	_, err := pool.Exec(t.Context(), strings.Join(statements, "; "))
 	require.NoError(t, err)
 	pool.Reset()
+}
+
+// refuseSQL refuses some functions as Aurora does, and others as an administrator can.
+const refuseSQL = `
+do $$
+declare
+    f record;
+begin
+    for f in
+        select p.oid::regprocedure as signature, p.proname as name, p.prorettype::regtype as result
+        from pg_proc p
+        where p.proname in ('pg_current_wal_lsn', 'pg_last_xact_replay_timestamp', 'pg_last_wal_receive_lsn', 'pg_control_system', 'pg_logical_emit_message')
+    loop
+        if f.name in ('pg_control_system', 'pg_logical_emit_message') then
+            execute format('revoke execute on function %s from public', f.signature);
+        else
+            execute format('alter function %s rename to %I', f.signature, 'hidden_' || f.name);
+            execute format('create function pg_catalog.%I() returns %s language plpgsql as %L', f.name, f.result, 'begin raise feature_not_supported; end');
+        end if;
+    end loop;
+end
+$$`
+
+// RefuseFunctions makes those functions of PostgreSQL fail in the pool's database that a hosted service may refuse. The
+// pool's role must be a superuser, who can still call some of them.
+func RefuseFunctions(ctx context.Context, pool *pgxpool.Pool) error {
+	_, err := pool.Exec(ctx, refuseSQL)
+	return err
+}
+
+// hostedOwner owns the test databases under HostileEnv. It has the rights that hosted services give to their customers.
+const hostedOwner = "hosted_owner"
+
+// hostedOwnerSQL also grants session_replication_role, with which tests edit the log.
+const hostedOwnerSQL = `
+do $$
+begin
+    create role hosted_owner login createrole replication password 'hosted_owner' in role pg_read_all_stats;
+exception when duplicate_object or unique_violation then -- the server of URLEnv has it from another test binary
+end
+$$;
+grant set on parameter session_replication_role to hosted_owner`
+
+// asSuperuser calls do with a superuser's pool for a database of the shared server.
+func (e *environment) asSuperuser(ctx context.Context, database string, do func(*pgxpool.Pool) error) error {
+	config := e.admin.Config()
+	config.ConnConfig.Database = database
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer pool.Close()
+	return do(pool)
 }
 
 func hostile() bool { return os.Getenv(HostileEnv) != "" }
