@@ -111,6 +111,58 @@ func TestManagedServices_System(t *testing.T) {
 	require.Equal(t, []string{logical}, fixes())
 }
 
+// A broker's role works without any function or view that a service may refuse, and the doctor's advice fits the service.
+func TestRefusedFunctions_System(t *testing.T) {
+	t.Parallel()
+	url := dbtest.Cluster(t, map[string]string{"wal_level": "replica", "autovacuum": "off", "max_connections": "20"}).URL()
+	pool := connected(t, url)
+	require.NoError(t, dbtest.RefuseFunctions(t.Context(), pool))
+	execute(t, pool, `create role team login in role leat_broker, pg_read_all_stats;
+		revoke select on pg_stat_replication, pg_replication_slots from public;
+		insert into leat.brokers (id, looks, since, until) select n, false, now(), now() + interval '1 day' from generate_series(1, 9) n;
+		select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'), leat.make_partitions()`)
+	url += "&user=team"
+	team := connected(t, url)
+	holds := func(sql string) (is bool) {
+		require.NoError(t, team.QueryRow(t.Context(), sql).Scan(&is))
+		return is
+	}
+	store := eventstore.New(team)
+	require.NoError(t, store.NoticeRestore(t.Context(), true))
+	require.NoError(t, store.NoticeRestore(t.Context(), true))
+	require.False(t, holds(`select needs_takeover from leat.home`))
+	execute(t, pool, `update leat.home set cluster = 0`)
+	require.NoError(t, store.NoticeRestore(t.Context(), true))
+	require.True(t, holds(`select needs_takeover from leat.home`))
+	require.True(t, holds(`with before as materialized (select pg_current_wal_insert_lsn() as lsn), forced as materialized (select lsn, leat_core.force_wal_write() from before)
+		select pg_current_wal_insert_lsn() > lsn and pg_current_xact_id_if_assigned() is not null from forced`))
+
+	report := func(url string) (text string) {
+		for _, check := range examined(t, url).Checks {
+			require.NotEqual(t, "database", check.Name, check.Detail)
+			text += check.Name + ": " + check.Detail + " " + check.Mend + "\n"
+		}
+		return text
+	}
+	plain := report(url)
+	for _, want := range []string{
+		"pg_control_system, so", "pg_current_wal_lsn, so", "pg_walfile_name, so", "pg_last_xact_replay_timestamp, so", "pg_last_wal_receive_lsn, so",
+		"pg_replication_slots and pg_stat_replication, so", "copy: this database is a copy", "alter system set max_connections", "wal_level is replica",
+	} {
+		require.Contains(t, plain, want)
+	}
+	neon := report(url + "&options=-c%20neon.timeline_id%3D1f")
+	require.Contains(t, neon, "choose a larger compute size")
+	require.NotRegexp(t, "alter system|command line|wal_level|may not replicate", neon)
+	for role, want := range map[string]string{"cloudsqlsuperuser": "cloudsql.logical_decoding", "azure_pg_admin": "at Azure", "rds_superuser": "autovacuum to on in the parameter group"} {
+		execute(t, pool, "create role "+role)
+		hosted := report(url)
+		require.Contains(t, hosted, want)
+		require.NotRegexp(t, "alter system|command line", hosted)
+		execute(t, pool, "drop role "+role)
+	}
+}
+
 func TestDoctorWantsStandbyFeedback_System(t *testing.T) {
 	t.Parallel()
 	primary := dbtest.Cluster(t, map[string]string{"fsync": "off"})

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -340,6 +341,28 @@ func TestMirrorsOfACopy(t *testing.T) {
 	m.fails("leat archive --takeover")
 	m.Leat("archive", "--takeover")
 	require.Equal(t, numbers(0, 2), m.records(production))
+}
+
+// A database that an earlier release has restored is production by now, so the upgrade leaves its mirrors running.
+func TestUpgradeKeepsMirrorsOfARestoredDatabase(t *testing.T) {
+	t.Parallel()
+	pool, kafka := dbtest.NewEmpty(t), newKafkaTopic(t, 1)
+	program := filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", "1.4.0")), "leat")
+	old := serveRelease(t, program, "--database-url", dbtest.URL(pool))
+	old.cli("channel", "declare", "s", "--kind", "stream")
+	old.cli("mirror", "declare", "copy", "--stream", "s", "--to", kafka.url())
+	m := &mirroring{Process: old.Process, pool: pool}
+	m.sql(`update leat.home set cluster = 0; select leat_core.notice_restore(true)`)
+	m.publish(1)
+	m.caughtUp()
+	old.Stop(os.Interrupt)
+
+	m.Process = serveProcess(t, "--database-url", dbtest.URL(pool))
+	m.publish(1)
+	require.Equal(t, numbers(0, 2), m.records(kafka))
+	which := clitest.Value[api.Status](m.Process, "status").Copy
+	require.NotZero(t, which.Position)
+	require.False(t, which.NeedsTakeover)
 }
 
 func TestKafkaLimitsBatches(t *testing.T) {
