@@ -48,6 +48,10 @@ type FlowStep struct {
 	Status    string           `json:"status" enum:"failed,pending,delayed" doc:"failed: a dead letter, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"`
 	State     string           `json:"state,omitempty" doc:"of the message in its queue"`
 	Error     string           `json:"error,omitempty" doc:"why it or its last attempt has failed, or why its point is paused"`
+
+	Behind      domain.MessageID `json:"behind,omitempty" doc:"ready in a FIFO queue: the delayed or in-flight message of its key that it waits for"`
+	BehindUntil *time.Time       `json:"behindUntil,omitempty" doc:"when that message is due; absent if it is in flight"`
+	Paused      string           `json:"paused,omitempty" doc:"ready: why its queue is paused"`
 }
 
 // FlowMessage is one message of a flow, which is a set of messages connected by causes and copies.

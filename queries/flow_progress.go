@@ -37,6 +37,13 @@ type FlowStep struct {
 	Status  string
 	State   State  // of the message in its queue; "" for a point
 	Error   string // why the message or its last attempt failed, or why the replication point is paused
+
+	// These say what keeps a ready message from its consumers.
+	Behind      eventstore.MessageID // an earlier message of its FIFO key that is delayed or in flight
+	BehindUntil *time.Time           // when that message is due; nil if it is in flight
+	Paused      string               // why the queue is paused
+
+	retrying bool // the replication point will try the message again
 }
 
 func (p *FlowProgress) settled() bool {
@@ -62,6 +69,7 @@ func (q *Queries) flowProgress(
 	ctx context.Context, id eventstore.MessageID, allow func(string) error,
 ) (progress FlowProgress, found map[eventstore.MessageID]bool, err error) {
 	var streamed []beginning
+	ready := map[int]*beginning{} // by the index of its step
 	err = q.fromPrimary(ctx, func(q *Queries) error {
 		start, err := q.flowStart(ctx, id, allow)
 		if err != nil {
@@ -73,6 +81,7 @@ func (q *Queries) flowProgress(
 			return err
 		}
 		progress, found, streamed = FlowProgress{Unconfirmed: w.indexLags, TooLarge: w.exhausted}, w.found, nil
+		clear(ready)
 		for _, r := range members {
 			m, t := r.folded, r.trouble
 			if r.State == "" { // the state is unknown, because only the start of a long history was read
@@ -87,11 +96,17 @@ func (q *Queries) flowProgress(
 			if m.State == Streamed || m.State == Trimmed {
 				streamed = append(streamed, r.begun)
 			} else if step, open := stepInQueue(&m, t); open {
+				if step.State == Ready && len(ready) < maxExplained {
+					ready[len(progress.Steps)] = &r.begun
+				}
 				progress.Steps = append(progress.Steps, step)
 			}
 		}
 		return nil
 	})
+	if err == nil && len(ready) > 0 {
+		err = q.findObstacles(ctx, progress.Steps, ready)
+	}
 	if err != nil || len(streamed) == 0 {
 		return progress, found, err
 	}
@@ -161,6 +176,55 @@ func stepInQueue(m *Message, t trouble) (step FlowStep, open bool) {
 	return step, true
 }
 
+// maxExplained is the number of ready messages whose obstacles are looked up. A response lists no more steps than that.
+const maxExplained = 100
+
+// obstaclesSQL finds what keeps ready messages from being delivered: a pause of the queue, or in a FIFO queue the key's
+// first waiting message if that is delayed, or else a message of the key that is in flight.
+const obstaclesSQL = `-- queries.obstacles
+select m.step, c.paused, coalesce(b.first_id, 0), b.due_at
+from unnest($1::integer[], $2::integer[], $3::text[], $4::bigint[]) m (step, channel, key, id)
+cross join lateral (select c.paused, c.mode from leat.channels c where c.id = m.channel offset 0) c
+left join lateral (
+    select l.head_id, l.in_flight
+    from leat.lanes l
+    where c.mode = 'fifo' and l.channel_id = m.channel and l.routing_key = m.key
+    order by l.turn desc
+    limit 1
+) l on true
+left join lateral (
+    select r.first_id, r.due_at
+    from (select * from leat_core.lane_runs(m.channel, m.key, l.head_id) where l.head_id is not null limit 1) r
+    where r.first_id < m.id and r.due_at > statement_timestamp()
+    union all
+    select r.first_id, null
+    from leat.queue_runs r
+    where l.in_flight > 0 and r.channel_id = m.channel and r.state = ` + sqlInFlight + ` and r.first_id > 0 and r.routing_key = m.key
+      and r.first_id <> m.id
+    limit 1
+) b on true`
+
+// findObstacles adds to the steps of ready messages what they wait for, apart from a consumer.
+func (q *Queries) findObstacles(ctx context.Context, steps []FlowStep, ready map[int]*beginning) error {
+	var (
+		indexes, channels []int32
+		keys              []string
+		ids               []int64
+	)
+	for i, b := range ready {
+		indexes, channels = append(indexes, int32(i)), append(channels, int32(b.ChannelID))
+		keys, ids = append(keys, b.RoutingKey), append(ids, int64(b.ID))
+	}
+	_, err := plannedOnce(ctx, q.pool, func(row pgx.CollectableRow) (i int, err error) {
+		var found FlowStep
+		if err = row.Scan(&i, &found.Paused, &found.Behind, &found.BehindUntil); err == nil {
+			steps[i].Paused, steps[i].Behind, steps[i].BehindUntil = found.Paused, found.Behind, found.BehindUntil
+		}
+		return i, err
+	}, obstaclesSQL, indexes, channels, keys, ids)
+	return err
+}
+
 // stepsOfPointsSQL finds the replication points that have not finished with the messages. It ignores a point whose
 // filter omits the message, however far it lags. It looks up a failure reason only if the point has parked the message
 // (set it aside), or a partition's latest failure was on that message.
@@ -186,9 +250,6 @@ where case o.outcome
     else o.outcome = 'parked'
 end
 order by m.n, p.name`
-
-// retrying begins the error of a replication point that will try a message again.
-const retrying = "retrying"
 
 // stepsOfPoints returns a FlowStep for each replication point that has yet to process one of the given stream messages,
 // or has parked it (set it aside after a failure).
@@ -216,7 +277,7 @@ func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowSt
 		case point.Paused != "":
 			step.Error = failureText("paused", point.Paused)
 		case reason.Valid:
-			step.Error = failureText(retrying, reason.String)
+			step.Error, step.retrying = failureText("retrying", reason.String), true
 		}
 		return step, nil
 	}, stepsOfPointsSQL, channels, offsets, positions)

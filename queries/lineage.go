@@ -3,7 +3,6 @@ package queries
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
@@ -116,7 +115,7 @@ func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, afte
 func (q *Queries) failuresOfPoints(ctx context.Context, streamed []beginning) (failures []FlowStep, err error) {
 	steps, err := q.stepsOfPoints(ctx, streamed)
 	for _, step := range steps {
-		if step.Status == StepFailed || strings.HasPrefix(step.Error, retrying) {
+		if step.Status == StepFailed || step.retrying {
 			failures = append(failures, step)
 		}
 	}

@@ -94,7 +94,10 @@ func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flo
 }
 
 func flowStepOf(step queries.FlowStep) api.FlowStep {
-	return api.FlowStep{MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: step.Status, State: stateOf(step.State), Error: step.Error}
+	return api.FlowStep{
+		MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: step.Status, State: stateOf(step.State), Error: step.Error,
+		Behind: step.Behind, BehindUntil: utc(step.BehindUntil), Paused: step.Paused,
+	}
 }
 
 // stepSummary says why the processing of one message in a flow has failed or is pending.
@@ -111,6 +114,12 @@ func stepSummary(step api.FlowStep) string {
 		return fmt.Sprintf("%s was a dead letter until its retention ended: %s", message, step.Error)
 	case failed:
 		return fmt.Sprintf("%s is a dead letter: %s", message, step.Error)
+	case step.BehindUntil != nil:
+		message += fmt.Sprintf(" waits behind message %d of its key, which is delayed until %s.", step.Behind, step.BehindUntil.Format(time.RFC3339))
+	case step.Behind != 0:
+		message += fmt.Sprintf(" waits behind message %d of its key, which is in flight.", step.Behind)
+	case step.Paused != "":
+		message += fmt.Sprintf(" waits because its queue is paused (%s).", step.Paused)
 	case step.State == stateOf(queries.Ready):
 		message += " waits for a consumer."
 	case step.State == stateOf(queries.InFlight):

@@ -107,6 +107,28 @@ func TestWaitingForAFlow(t *testing.T) {
 	s.awaited(reminder, "pending", "the projection causes is far behind")
 }
 
+func TestAWaitNamesWhatHoldsUpAReadyMessage(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("ledger", `{"mode":"fifo"}`)
+	first := s.publish("ledger", `{"payload":1,"routingKey":"ann"}`)
+	delivery := s.poll("ledger", 1)[0]
+	second := s.publish("ledger", `{"payload":2,"routingKey":"ann"}`)
+	behind := fmt.Sprintf("waits behind message %d of its key, which is ", first)
+	s.awaited(second, "pending", behind+"in flight")
+
+	s.must(200, "POST", "/v1/queues/ledger/release", `{"receipts":`+receipts(delivery)+`,"delay":"1h"}`)
+	step := s.awaited(second, "pending", behind+"delayed until").Unfinished[0]
+	require.Equal(t, first, step.Behind)
+	require.Equal(t, read[api.StoredMessage](s.must(200, "GET", "/v1/messages/"+first.String(), "")).DueAt, step.BehindUntil)
+	s.awaited(s.publish("ledger", `{"payload":3,"routingKey":"bob"}`), "pending", "waits for a consumer")
+
+	s.must(200, "PATCH", "/v1/queues/ledger/messages/"+first.String(), `{"delay":"0s"}`)
+	s.awaited(second, "pending", "waits for a consumer")
+	s.must(200, "PATCH", "/v1/channels/ledger", `{"policy":{"paused":"audit"}}`)
+	s.awaited(second, "pending", "its queue is paused (audit)")
+}
+
 func TestALineageShowsFailingPoints(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
