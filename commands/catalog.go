@@ -97,6 +97,7 @@ const (
 	RightConsume    = catalog.RightConsume
 	RightRecover    = catalog.RightRecover
 	RightRead       = catalog.RightRead
+	RightCancel     = catalog.RightCancel
 )
 
 // RelayEvery is the default time between two reads of a relay's table.

@@ -10,7 +10,7 @@ import (
 // Right is a bit set of the rights that a request requires. If several bits are set, any one of them suffices.
 type Right uint16
 
-// The first five rights apply to channels and are granted by permissions. The others are granted by roles.
+// The first five rights and Cancel apply to channels and are granted by permissions. The others are granted by roles.
 const (
 	Configure Right = 1 << iota
 	Publish
@@ -21,9 +21,10 @@ const (
 	Administer // change users and tokens
 	SignedIn   // a right that every authenticated user has
 	Everyone   // needs no credentials
+	Cancel     // cancel waiting messages; requests that need it accept Recover too
 )
 
-// OnChannel is any right on a channel.
+// OnChannel is any right on a channel. Cancel satisfies it too.
 const OnChannel = Configure | Publish | Consume | Recover | Read
 
 // NameCause is the right that a publisher needs on a message's channel to name that message as a cause.
@@ -39,14 +40,14 @@ func ForeignCause(id Identity) error {
 
 var rightNames = map[Right]string{
 	Configure: commands.RightConfigure, Publish: commands.RightPublish, Consume: commands.RightConsume,
-	Recover: commands.RightRecover, Read: commands.RightRead, Operate: "operate", Administer: "administer",
+	Recover: commands.RightRecover, Read: commands.RightRead, Cancel: commands.RightCancel, Operate: "operate", Administer: "administer",
 }
 
 // String lists the names of the rights.
 func (r Right) String() string {
 	text := ""
-	for one := Configure; one <= Administer; one <<= 1 {
-		if r&one != 0 {
+	for one := Configure; one <= Cancel; one <<= 1 {
+		if r&one != 0 && rightNames[one] != "" {
 			if text != "" {
 				text += " or "
 			}
@@ -115,6 +116,9 @@ func together(name string, users []*user) *user {
 
 // may reports whether the user has one of the rights on a channel. "" stands for all channels.
 func (u *user) may(need Right, channel string) bool {
+	if need == OnChannel {
+		need |= Cancel // the value of the exported constant cannot change
+	}
 	if u.role&need != 0 {
 		return true
 	}

@@ -52,19 +52,19 @@ func may(channels string, rights ...string) api.Permission {
 // allowed says for each route which users may call it. The users are named after their role or their only
 // right, which they have on the channel "mine". admin may call all routes.
 const allowed = `
-GET /v1/channels: operator auditor configure publish consume recover read
+GET /v1/channels: operator auditor configure publish consume cancel recover read
 PUT /v1/channels/{name}: operator configure
-GET /v1/channels/{name}: operator auditor configure publish consume recover read
+GET /v1/channels/{name}: operator auditor configure publish consume cancel recover read
 PATCH /v1/channels/{name}: operator configure
 DELETE /v1/channels/{name}: operator configure
 PUT /v1/links: operator
-GET /v1/topology: operator auditor configure publish consume recover read
+GET /v1/topology: operator auditor configure publish consume cancel recover read
 GET /v1/links: operator auditor
-GET /v1/links/{id}: operator auditor configure publish consume recover read
-PATCH /v1/links/{id}: operator auditor configure publish consume recover read
-DELETE /v1/links/{id}: operator auditor configure publish consume recover read
+GET /v1/links/{id}: operator auditor configure publish consume cancel recover read
+PATCH /v1/links/{id}: operator auditor configure publish consume cancel recover read
+DELETE /v1/links/{id}: operator auditor configure publish consume cancel recover read
 POST /v1/channels/{name}/messages: operator publish
-POST /v1/transactions: operator auditor configure publish consume recover read
+POST /v1/transactions: operator auditor configure publish consume cancel recover read
 POST /v1/queues/{name}/poll: operator consume
 GET /v1/queues/{name}/consume: operator consume
 POST /v1/queues/{name}/ack: operator consume
@@ -73,12 +73,12 @@ POST /v1/queues/{name}/extend: operator consume
 POST /v1/queues/{name}/release: operator consume
 POST /v1/queues/{name}/consumers/release: operator recover
 POST /v1/queues/{name}/consumers/disconnect: operator recover
-POST /v1/queues/{name}/cancel: operator recover
+POST /v1/queues/{name}/cancel: operator cancel recover
 POST /v1/queues/{name}/purge: operator recover
 GET /v1/queues/{name}/messages: operator auditor read
 PATCH /v1/queues/{name}/messages/{id}: operator recover
-DELETE /v1/queues/{name}/messages/{id}: operator recover
-GET /v1/dead-letters: operator auditor configure publish consume recover read
+DELETE /v1/queues/{name}/messages/{id}: operator cancel recover
+GET /v1/dead-letters: operator auditor configure publish consume cancel recover read
 GET /v1/queues/{name}/dead-letters: operator auditor recover read
 POST /v1/queues/{name}/dead-letters/recover: operator recover
 POST /v1/queues/{name}/dead-letters/{id}/correct: operator recover
@@ -107,25 +107,25 @@ PUT /v1/mirrors/{name}: operator
 GET /v1/mirrors/{name}: operator auditor
 DELETE /v1/mirrors/{name}: operator
 POST /v1/mirrors/{name}/skip: operator
-GET /v1/schedules: operator auditor configure publish consume recover read
-PUT /v1/schedules/{schedule}: operator auditor configure publish consume recover read
-GET /v1/schedules/{schedule}: operator auditor configure publish consume recover read
-DELETE /v1/schedules/{schedule}: operator auditor configure publish consume recover read
-POST /v1/schedules/{schedule}/run: operator auditor configure publish consume recover read
+GET /v1/schedules: operator auditor configure publish consume cancel recover read
+PUT /v1/schedules/{schedule}: operator auditor configure publish consume cancel recover read
+GET /v1/schedules/{schedule}: operator auditor configure publish consume cancel recover read
+DELETE /v1/schedules/{schedule}: operator auditor configure publish consume cancel recover read
+POST /v1/schedules/{schedule}/run: operator auditor configure publish consume cancel recover read
 GET /v1/circuits: operator auditor
 POST /v1/queues/{name}/circuits/open: operator recover
 POST /v1/queues/{name}/circuits/close: operator recover
 POST /v1/queues/{name}/circuits/{routingKey}/open: operator recover
 POST /v1/queues/{name}/circuits/{routingKey}/close: operator recover
-GET /v1/messages/{id}: operator auditor configure publish consume recover read
-GET /v1/messages/{id}/history: operator auditor configure publish consume recover read
-GET /v1/messages/{id}/lineage: operator auditor configure publish consume recover read
-GET /v1/messages/{id}/flow: operator auditor configure publish consume recover read
-GET /v1/flows: operator auditor configure publish consume recover read
-GET /v1/messages/{id}/proof: operator auditor configure publish consume recover read
+GET /v1/messages/{id}: operator auditor configure publish consume cancel recover read
+GET /v1/messages/{id}/history: operator auditor configure publish consume cancel recover read
+GET /v1/messages/{id}/lineage: operator auditor configure publish consume cancel recover read
+GET /v1/messages/{id}/flow: operator auditor configure publish consume cancel recover read
+GET /v1/flows: operator auditor configure publish consume cancel recover read
+GET /v1/messages/{id}/proof: operator auditor configure publish consume cancel recover read
 GET /v1/events: operator auditor
-POST /v1/find: operator auditor configure publish consume recover read
-POST /v1/reconcile: operator auditor configure publish consume recover read
+POST /v1/find: operator auditor configure publish consume cancel recover read
+POST /v1/reconcile: operator auditor configure publish consume cancel recover read
 POST /v1/erase: operator
 POST /v1/republishes: operator
 GET /v1/republishes: operator auditor
@@ -137,7 +137,7 @@ PATCH /v1/log/identity: operator
 POST /v1/log/seal: operator
 GET /v1/log/transactions: operator
 GET /v1/log/segments: operator
-GET /v1/log/checkpoint: operator auditor configure publish consume recover read
+GET /v1/log/checkpoint: operator auditor configure publish consume cancel recover read
 POST /v1/log/archived: operator
 POST /v1/log/archive/takeover: operator
 POST /v1/log/verify: operator auditor
@@ -158,17 +158,17 @@ DELETE /v1/users/{user}:
 POST /v1/users/{user}/tokens:
 GET /v1/tokens:
 DELETE /v1/tokens/{token}:
-GET /v1/session: operator auditor configure publish consume recover read
-POST /v1/session: operator auditor configure publish consume recover read
-DELETE /v1/session: operator auditor configure publish consume recover read
-GET /v1/session/oidc: operator auditor configure publish consume recover read anonymous
-POST /v1/tickets: operator auditor configure publish consume recover read
+GET /v1/session: operator auditor configure publish consume cancel recover read
+POST /v1/session: operator auditor configure publish consume cancel recover read
+DELETE /v1/session: operator auditor configure publish consume cancel recover read
+GET /v1/session/oidc: operator auditor configure publish consume cancel recover read anonymous
+POST /v1/tickets: operator auditor configure publish consume cancel recover read
 GET /v1/config: operator auditor
 GET /v1/config/history: operator auditor
 POST /v1/config/plan: operator
 POST /v1/config/apply: operator
 GET /v1/status: operator auditor
-GET /v1/overview: operator auditor configure publish consume recover read
+GET /v1/overview: operator auditor configure publish consume cancel recover read
 GET /v1/doctor: operator auditor
 POST /v1/views/verify: operator auditor
 POST /v1/views/rebuild: operator
@@ -178,11 +178,11 @@ GET /v1/replays/{id}: operator auditor configure publish consume recover read
 POST /v1/replays/{id}/resume: operator auditor configure publish consume recover read
 POST /v1/projections/verify: operator auditor
 POST /v1/projections/rebuild: operator
-GET /healthz: operator auditor configure publish consume recover read anonymous
-GET /livez: operator auditor configure publish consume recover read anonymous
-GET /readyz: operator auditor configure publish consume recover read anonymous
-GET /metrics: operator auditor configure publish consume recover read
-GET /openapi.json: operator auditor configure publish consume recover read
+GET /healthz: operator auditor configure publish consume cancel recover read anonymous
+GET /livez: operator auditor configure publish consume cancel recover read anonymous
+GET /readyz: operator auditor configure publish consume cancel recover read anonymous
+GET /metrics: operator auditor configure publish consume cancel recover read
+GET /openapi.json: operator auditor configure publish consume cancel recover read
 `
 
 // Each user may call exactly the routes of its role or right. Without credentials, only the health checks are served.
@@ -193,7 +193,7 @@ func TestRolesAndRoutes(t *testing.T) {
 	for _, role := range []string{"operator", "auditor"} {
 		sites[role] = admin.user(role, role)
 	}
-	for _, right := range []string{"configure", "publish", "consume", "recover", "read"} {
+	for _, right := range []string{"configure", "publish", "consume", "cancel", "recover", "read"} {
 		sites[right] = admin.user(right, "application", may("mine", right))
 	}
 	anonymous := admin

@@ -125,7 +125,7 @@ func (s *server) inputsOf(c *call, body transactionBody) (t commands.Transaction
 
 func (s *server) cancelsOf(c *call, body transactionBody) (requests []commands.CancelRequest, err error) {
 	for _, part := range body.Cancel {
-		if err := s.allow(c, access.Recover, part.Queue); err != nil {
+		if err := s.allow(c, access.Recover|access.Cancel, part.Queue); err != nil {
 			return nil, err
 		}
 		requests = append(requests, commands.CancelRequest{Queue: part.Queue, Actor: c.actor, RoutingKey: part.RoutingKey})

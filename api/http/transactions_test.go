@@ -33,6 +33,7 @@ func TestTransactionTakesEffectOnce(t *testing.T) {
 	transact(s.user("c", "application", may("s", "publish"), may("in", "consume"), may("out", "publish")), 403, 1, in[0])
 	const cancel = `{"cancel":[{"queue":"out","routingKey":"k"}]}`
 	s.user("p", "application", may("out", "publish", "consume"), may("in", "recover")).must(403, "POST", "/v1/transactions", cancel)
+	s.user("canceller", "application", may("out", "cancel")).must(200, "POST", "/v1/transactions", cancel)
 	s.user("r", "application", may("out", "recover")).must(200, "POST", "/v1/transactions", cancel)
 	s.must(204, "DELETE", "/v1/channels/out", "") // succeeds only because the failed transactions stored nothing
 	transact(s, 404, 1, in[0])

@@ -91,5 +91,5 @@ type UserSettings struct {
 // Permission gives rights on all channels whose name matches a pattern.
 type Permission struct {
 	Channels string   `json:"channels" doc:"pattern of channel names: words with dots between them, where * is one word and # is any number of words"`
-	Rights   []string `json:"rights" nullable:"false" keywords:"configure,publish,consume,recover,read" doc:"some of configure, publish, consume, recover and read"`
+	Rights   []string `json:"rights" nullable:"false" keywords:"configure,publish,consume,cancel,recover,read" doc:"some of configure, publish, consume, cancel, recover and read"`
 }

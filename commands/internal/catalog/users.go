@@ -30,9 +30,10 @@ const (
 	RightConsume   = "consume"   // poll, consume, settle, subscribe and commit
 	RightRecover   = "recover"   // recover and purge dead letters, and open or close circuits
 	RightRead      = "read"      // look at messages, and at the log
+	RightCancel    = "cancel"    // cancel waiting messages, which RightRecover allows too
 )
 
-var rights = []string{RightConfigure, RightPublish, RightConsume, RightRecover, RightRead}
+var rights = []string{RightConfigure, RightPublish, RightConsume, RightRecover, RightRead, RightCancel}
 
 // Permission gives rights on all channels whose name matches a pattern.
 type Permission struct {

@@ -920,10 +920,16 @@ class FlowMessage(TypedDict):
 
 
 class FlowStep(TypedDict):
+    behind: NotRequired[int]
+    """ready in a FIFO queue: the delayed or in-flight message of its key that it waits for"""
+    behindUntil: NotRequired[str]
+    """when that message is due; absent if it is in flight"""
     channel: str
     error: NotRequired[str]
     """why it or its last attempt has failed, or why its point is paused"""
     messageId: int
+    paused: NotRequired[str]
+    """ready: why its queue is paused"""
     point: NotRequired[str]
     state: NotRequired[str]
     """of the message in its queue"""
@@ -1437,7 +1443,7 @@ class Permission(TypedDict):
     channels: str
     """pattern of channel names: words with dots between them, where * is one word and # is any number of words"""
     rights: list[str]
-    """some of configure, publish, consume, recover and read"""
+    """some of configure, publish, consume, cancel, recover and read"""
 
 
 class Plan(TypedDict):

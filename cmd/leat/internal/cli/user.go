@@ -33,7 +33,7 @@ func userCommand(c *cli) *cobra.Command {
 
 const (
 	roleUsage     = "admin, operator, auditor or application"
-	allowUsage    = "rights and a pattern of channels, such as 'publish,consume:orders.#'; repeat it for more. The rights are configure, publish, consume, recover and read"
+	allowUsage    = "rights and a pattern of channels, such as 'publish,consume:orders.#'; repeat it for more. The rights are configure, publish, consume, cancel, recover and read"
 	claimUsage    = "claim of a token of the OIDC issuer, such as groups=platform: its owner has the rights of the user; repeat it for more"
 	passwordUsage = "read a password from the terminal or from stdin"
 )
