@@ -16,6 +16,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"sync/atomic"
 	"testing"
@@ -37,6 +38,8 @@ type Broker struct {
 
 	t       testing.TB
 	control string
+	working context.Context //nolint:containedctx // it lasts as long as the test, or until a worker fails
+	fail    context.CancelCauseFunc
 }
 
 // New returns an empty broker, which is deleted at the end of the test. It applies the configuration file, unless the name is
@@ -44,6 +47,7 @@ type Broker struct {
 func New(t testing.TB, configurationFile string) *Broker {
 	t.Helper()
 	b := &Broker{t: t, Timeout: 30 * time.Second}
+	b.working, b.fail = context.WithCancelCause(t.Context())
 	var configuration []byte
 	if configurationFile != "" {
 		var err error
@@ -84,24 +88,58 @@ func (b *Broker) RunSchedule(name string) domain.MessageID {
 // fails is retried without its backoff. Drain returns how often it has called the handler.
 func (b *Broker) Drain(queue string, handle func(context.Context, api.Delivery) error) int {
 	b.t.Helper()
-	ctx, stop := context.WithCancel(b.t.Context())
-	defer stop()
 	var calls atomic.Int64
-	consumed := make(chan error, 1)
-	go func() {
-		defer stop() // the handler may end the consumer with client.ErrStop
-		consumed <- b.Client.Consume(ctx, queue, client.ConsumeConfig{}, func(ctx context.Context, d api.Delivery) error {
+	b.runUntil("drain", command{Channel: queue}, func(ctx context.Context) error {
+		// A prefetched message would be in flight, so the handler of an earlier one could not cancel it.
+		return b.Client.Consume(ctx, queue, client.ConsumeConfig{Prefetch: 1}, func(ctx context.Context, d api.Delivery) error {
 			calls.Add(1)
 			return handle(ctx, d)
 		})
+	})
+	return int(calls.Load())
+}
+
+// DrainStream subscribes to a stream with a handler until the replication point has caught up. A new point starts at the
+// earliest message. An error of the handler fails the test. DrainStream returns how often it has called the handler.
+func (b *Broker) DrainStream(stream, point string, handle func(context.Context, client.Message) error) int {
+	b.t.Helper()
+	var calls atomic.Int64
+	b.DrainPoint(stream, point, func(ctx context.Context) error {
+		return b.Client.Subscribe(ctx, stream, client.SubscribeConfig{Point: point, From: "earliest"}, func(ctx context.Context, m client.Message) error {
+			calls.Add(1)
+			return handle(ctx, m)
+		})
+	})
+	return int(calls.Load())
+}
+
+// DrainPoint runs a worker that reads with a replication point, such as projection.Run, until the point has caught up. It
+// shortens the point's backoff meanwhile. The test fails if the worker returns an error or the point stops.
+func (b *Broker) DrainPoint(stream, point string, worker func(ctx context.Context) error) {
+	b.t.Helper()
+	b.runUntil("drain-point", command{Channel: stream, Point: point}, worker)
+}
+
+// runUntil runs a worker until an action of the sandbox returns.
+func (b *Broker) runUntil(action string, c command, worker func(ctx context.Context) error) {
+	b.t.Helper()
+	ctx, stop := context.WithCancel(b.t.Context())
+	defer stop()
+	ended := make(chan error, 1)
+	go func() {
+		var err error
+		defer func() { ended <- err }()
+		defer stop() // the handler may end the worker with client.ErrStop
+		if err = worker(ctx); errors.Is(err, ctx.Err()) {
+			err = nil
+		}
 	}()
-	_, err := b.call(ctx, "drain", command{Channel: queue})
+	_, err := b.call(ctx, action, c)
 	if ctx.Err() != nil {
 		err = nil
 	}
 	stop()
-	b.check(cmp.Or(<-consumed, err))
-	return int(calls.Load())
+	b.check(cmp.Or(<-ended, err))
 }
 
 // Go runs a worker in the background. Its context ends with the test, which fails if the worker returns an error.
@@ -112,6 +150,7 @@ func (b *Broker) Go(worker func(ctx context.Context) error) {
 		defer close(ended)
 		if err := worker(ctx); !errors.Is(err, ctx.Err()) {
 			failure = err
+			b.fail(fmt.Errorf("a worker failed: %w", err))
 		}
 	}()
 	b.t.Cleanup(func() {
@@ -127,16 +166,27 @@ func (b *Broker) Go(worker func(ctx context.Context) error) {
 }
 
 // Wait returns when the workers have finished everything that a message has set off, and skips backoffs meanwhile. A dead
-// letter or a stopped replication point in the flow fails the test.
+// letter or a stopped replication point in the flow fails the test at once, and so does a worker that has returned an error.
 func (b *Broker) Wait(id domain.MessageID) {
 	b.t.Helper()
-	b.do("wait", command{MessageID: id})
+	_, err := b.call(b.working, "wait", command{MessageID: id})
+	if err != nil {
+		b.check(cmp.Or(context.Cause(b.working), err))
+	}
 }
 
-// SkipDelays makes the delayed messages of all queues due now, and returns their number.
+// SkipDelays makes the delayed messages of all queues due, and returns their number. They are delivered in the order of their
+// due times.
 func (b *Broker) SkipDelays() int {
 	b.t.Helper()
 	return b.do("skip-delays", command{}).Skipped
+}
+
+// SkipDelaysBy lets some time pass for the delayed messages of all queues. It returns how many have become due, as with
+// SkipDelays. The others are due that much sooner.
+func (b *Broker) SkipDelaysBy(by time.Duration) int {
+	b.t.Helper()
+	return b.do("skip-time", command{By: api.Duration(by)}).Skipped
 }
 
 // Published returns the messages that a channel has received, in order and with their current states. They include copies
@@ -146,15 +196,39 @@ func (b *Broker) Published(channel string) []api.StoredMessage {
 	return b.do("published", command{Channel: channel}).Messages
 }
 
+// Expected takes the place of a payload in AssertPublished, to check more of a message. Zero fields other than Payload are not
+// checked.
+type Expected struct {
+	Payload any
+	Key     string
+	Headers map[string]any // the message may have more
+	Delay   *time.Duration // that the message was published with
+}
+
 // AssertPublished fails the test unless a channel has received exactly these payloads, in this order. A JSON object may have
-// more fields than the expected one. Without payloads, it asserts that the channel has received nothing.
+// more fields than the expected one. Without payloads, it asserts that the channel has received nothing. See also Expected.
 func (b *Broker) AssertPublished(channel string, payloads ...any) {
 	b.t.Helper()
-	c := command{Channel: channel}
+	b.assert("assert", command{Channel: channel}, payloads)
+}
+
+// AssertUncancelled is AssertPublished without the messages that were cancelled or replaced.
+func (b *Broker) AssertUncancelled(channel string, payloads ...any) {
+	b.t.Helper()
+	b.assert("assert-messages", command{Channel: channel, WithoutCancelled: true}, payloads)
+}
+
+func (b *Broker) assert(action string, c command, payloads []any) {
+	b.t.Helper()
 	for _, payload := range payloads {
-		c.Expected = append(c.Expected, encode(b.t, payload))
+		e := Expected{Payload: payload}
+		if given, ok := payload.(Expected); ok {
+			e, action = given, "assert-messages"
+		}
+		m := encode(b.t, e.Payload)
+		c.Expected = append(c.Expected, expectation{m.Payload, m.PayloadBase64, e.Key, e.Headers, (*api.Duration)(e.Delay)})
 	}
-	b.do("assert", c)
+	b.do(action, c)
 }
 
 // Delivery returns a message of a queue with this payload, for calling a handler without a broker.
@@ -202,9 +276,20 @@ func encode(t testing.TB, payload any) api.Message {
 type (
 	command struct {
 		Channel   string           `json:"channel"`
+		Point     string           `json:"point"`
 		MessageID domain.MessageID `json:"messageId,omitzero"`
 		Timeout   float64          `json:"timeout"`
-		Expected  []api.Message    `json:"expected"`
+		By        api.Duration     `json:"by"`
+		Expected  []expectation    `json:"expected"`
+
+		WithoutCancelled bool `json:"withoutCancelled"`
+	}
+	expectation struct {
+		Payload       json.RawMessage `json:"payload,omitzero"`
+		PayloadBase64 []byte          `json:"payloadBase64,omitzero"`
+		Key           string          `json:"key,omitempty"`
+		Headers       map[string]any  `json:"headers,omitempty"`
+		Delay         *api.Duration   `json:"delay,omitempty"`
 	}
 	result struct {
 		Skipped  int

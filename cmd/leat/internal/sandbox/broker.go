@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"net/http"
 	"strconv"
 	"time"
@@ -16,7 +17,10 @@ import (
 )
 
 // broker is the broker of one test.
-type broker struct{ *client.Client }
+type broker struct {
+	*client.Client
+	skipped *timeline
+}
 
 // loan holds the URLs of a test's broker.
 type loan struct {
@@ -42,7 +46,7 @@ func (s *sandbox) lend(w http.ResponseWriter, r *http.Request, configuration []b
 		return err
 	}
 	defer leat.Close()
-	b := broker{leat}
+	b := broker{leat, &timeline{}}
 	if err := b.configure(ctx, configuration); err != nil {
 		return fmt.Errorf("apply the configuration: %w", err)
 	}
@@ -51,7 +55,7 @@ func (s *sandbox) lend(w http.ResponseWriter, r *http.Request, configuration []b
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.WriteHeader(http.StatusCreated)
 	if writeLine(w, loan{address, s.databaseURL(name), s.url + "/brokers/" + name}) == nil && http.NewResponseController(w).Flush() == nil {
-		<-ctx.Done()
+		b.keepReleasing(ctx, s.Logger)
 	}
 	return nil
 }
@@ -123,15 +127,19 @@ func (b broker) configure(ctx context.Context, file []byte) error {
 // command is the request body shared by all actions on a test's broker. Each action uses only the fields that it needs.
 type command struct {
 	Channel   string           `json:"channel"`
+	Point     string           `json:"point"`
 	MessageID domain.MessageID `json:"messageId"`
 	Timeout   float64          `json:"timeout"` // in seconds
-	Expected  []api.Message    `json:"expected"`
+	By        api.Duration     `json:"by"`
+	Expected  []expectation    `json:"expected"`
+
+	WithoutCancelled bool `json:"withoutCancelled"`
 }
 
 // result is the response body shared by all actions on a test's broker.
 type result struct {
-	Skipped  int                 `json:"skipped"`
-	Messages []api.StoredMessage `json:"messages"`
+	Skipped  int       `json:"skipped"`
+	Messages []arrival `json:"messages"`
 }
 
 func (s *sandbox) control(w http.ResponseWriter, r *http.Request, body []byte) (err error) {
@@ -144,18 +152,22 @@ func (s *sandbox) control(w http.ResponseWriter, r *http.Request, body []byte) (
 	if err := json.Unmarshal(body, &c); err != nil {
 		return fmt.Errorf("read the command: %w", err)
 	}
-	ctx, timeout, done := r.Context(), time.Duration(c.Timeout*float64(time.Second)), result{Messages: []api.StoredMessage{}}
+	ctx, timeout, done := r.Context(), time.Duration(c.Timeout*float64(time.Second)), result{Messages: []arrival{}}
 	switch action := r.PathValue("action"); action {
 	case "drain":
 		err = b.drain(ctx, c.Channel, timeout)
+	case "drain-point":
+		err = b.drainPoint(ctx, c.Channel, c.Point, timeout)
 	case "wait":
 		err = b.wait(ctx, c.MessageID, timeout)
 	case "skip-delays":
-		done.Skipped, err = b.skip(ctx, func(*api.StoredMessage) bool { return true })
+		done.Skipped, err = b.skip(ctx, math.MaxInt64)
+	case "skip-time":
+		done.Skipped, err = b.skip(ctx, time.Duration(c.By))
 	case "published":
 		done.Messages, err = b.published(ctx, c.Channel)
-	case "assert":
-		err = b.assert(ctx, c.Channel, c.Expected)
+	case "assert", "assert-messages":
+		err = b.assert(ctx, c.Channel, c.Expected, c.WithoutCancelled)
 	default:
 		err = fmt.Errorf("leat %s has no action %q: use a program that is as new as the client", s.Version, action)
 	}

@@ -12,13 +12,18 @@
 //
 // A POST to the controlUrl, followed by the name of an action, takes a command and returns a result:
 //
-//	/drain        channel, timeout     waits until consumers have finished a queue, and skips its backoffs
-//	/wait         messageId, timeout   waits for a flow, and skips all backoffs
-//	/skip-delays                       makes all delayed messages due
-//	/published    channel              lists what the channel has received
-//	/assert       channel, expected    compares that with a list of messages
+//	/drain            channel, timeout          waits until consumers have finished a queue, and skips its backoffs
+//	/drain-point      channel, point, timeout   waits until a replication point has caught up, and shortens its backoff
+//	/wait             messageId, timeout        waits for a flow, and skips all backoffs
+//	/skip-delays                                makes all delayed messages due, in the order of their times
+//	/skip-time        by                        does so for those that are due within that time, and shifts the others
+//	/published        channel                   lists what the channel has received
+//	/assert           channel, expected         compares that with a list of payloads
+//	/assert-messages  also withoutCancelled     compares keys, headers and delays too
+//
+// A sandbox ignores the fields that it does not know. So a new option comes with a new action, which an older sandbox refuses.
 //
 // Errors are problems, as in the broker's API. Their detail is the text for the failed test.
 //
-// Reading order: sandbox.go, broker.go, waiting.go, published.go.
+// Reading order: sandbox.go, broker.go, waiting.go, skipping.go, published.go.
 package sandbox

@@ -9,6 +9,7 @@ import (
 	"math/big"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"leat/api"
@@ -16,13 +17,28 @@ import (
 	"leat/eventstore/domain"
 )
 
+// arrival is a message that a channel has received.
+type arrival struct {
+	api.StoredMessage
+	delay time.Duration // that it was published with, whatever was skipped since
+}
+
+// expectation describes a message. Only the payload is required.
+type expectation struct {
+	Payload       json.RawMessage `json:"payload"`
+	PayloadBase64 []byte          `json:"payloadBase64"`
+	Key           *string         `json:"key"`
+	Headers       json.RawMessage `json:"headers"`
+	Delay         *api.Duration   `json:"delay"`
+}
+
 // published returns all that a channel has received, copies included, in order. It reads the log, which also has the
 // messages that were consumed.
-func (b broker) published(ctx context.Context, channel string) ([]api.StoredMessage, error) {
+func (b broker) published(ctx context.Context, channel string) ([]arrival, error) {
 	if _, err := b.Channel(ctx, channel); err != nil { // a misspelled name must not look like an empty channel
 		return nil, err
 	}
-	all := []api.StoredMessage{}
+	all := []arrival{}
 	filter := client.EventsFilter{Channel: channel, Kinds: []domain.Kind{"message.published", "message.copied"}, Limit: 1000}
 	for {
 		page, err := b.Events(ctx, filter)
@@ -30,12 +46,16 @@ func (b broker) published(ctx context.Context, channel string) ([]api.StoredMess
 			return nil, err
 		}
 		for i := range page.Events {
-			for _, id := range idsOf(&page.Events[i]) {
+			e, delay := &page.Events[i], time.Duration(0)
+			if e.DueAt != nil {
+				delay = max(e.DueAt.Sub(e.At), 0)
+			}
+			for _, id := range idsOf(e) {
 				m, err := b.Message(ctx, id)
 				if err != nil {
 					return nil, err
 				}
-				all = append(all, m)
+				all = append(all, arrival{m, delay})
 			}
 		}
 		if filter.Cursor = page.NextCursor; filter.Cursor == "" {
@@ -57,18 +77,28 @@ func idsOf(e *api.Event) []domain.MessageID {
 	return ids
 }
 
-// assert fails unless a channel has received exactly the expected payloads, in this order.
-func (b broker) assert(ctx context.Context, channel string, expected []api.Message) error {
+// assert fails unless a channel has received exactly the expected messages, in this order.
+func (b broker) assert(ctx context.Context, channel string, expected []expectation, withoutCancelled bool) error {
 	got, err := b.published(ctx, channel)
+	got = slices.DeleteFunc(got, func(m arrival) bool { return withoutCancelled && m.Cancelled })
 	if err != nil || slices.EqualFunc(expected, got, matches) {
 		return err
 	}
 	var text strings.Builder
 	fmt.Fprintf(&text, "expected %s in %s", count(len(expected)), channel)
-	for i := range expected {
-		fmt.Fprintf(&text, "\n  %s", show(payloadOf(&expected[i])))
+	for _, e := range expected {
+		fmt.Fprintf(&text, "\n  %s", show(slices.Concat([]byte(e.Payload), e.PayloadBase64)))
+		if e.Key != nil {
+			fmt.Fprintf(&text, ", key %q", *e.Key)
+		}
+		text.WriteString(details(e.Headers, e.Delay))
 	}
-	fmt.Fprintf(&text, "\nbut it got %s%s", count(len(got)), describe(got))
+	fmt.Fprintf(&text, "\nbut it got %s%s", count(len(got)), list(got, func(m *arrival) string {
+		if m.delay == 0 {
+			return line(&m.StoredMessage) + details(m.Headers, nil)
+		}
+		return line(&m.StoredMessage) + details(m.Headers, new(api.Duration(m.delay.Round(100*time.Millisecond))))
+	}))
 	// List the dead letters too, because a failed handler is the usual reason for a missing message.
 	dead, err := b.deadLetters(ctx)
 	if len(dead) > 0 {
@@ -91,21 +121,34 @@ func (b broker) deadLetters(ctx context.Context) (all []api.StoredMessage, err e
 	return all, err
 }
 
-func payloadOf(m *api.Message) []byte {
-	if m.Payload != nil {
-		return m.Payload
-	}
-	return m.PayloadBase64
-}
+// maxDelayError is how much a delay may differ from the expected one, because a publisher may compute a due time before the
+// message is stored. For short delays, the limit is a tenth.
+const maxDelayError = 5 * time.Second
 
 // matches compares JSON by value, and other payloads byte for byte. Expected text also matches a payload that is this text
 // rather than a JSON string.
-func matches(expected api.Message, got api.StoredMessage) bool {
-	if expected.Payload == nil {
-		return bytes.Equal(expected.PayloadBase64, got.Bytes())
+func matches(want expectation, got arrival) bool {
+	switch {
+	case want.Key != nil && *want.Key != got.RoutingKey:
+		return false
+	case want.Delay != nil && (got.delay-time.Duration(*want.Delay)).Abs() > min(time.Duration(*want.Delay)/10, maxDelayError):
+		return false
+	case hasHeaders(want.Headers) && !containsJSON(api.Content{Payload: got.Headers}, want.Headers):
+		return false
+	case want.Payload == nil:
+		return bytes.Equal(want.PayloadBase64, got.Bytes())
+	default:
+		return containsJSON(got.Content, want.Payload)
 	}
+}
+
+func hasHeaders(headers json.RawMessage) bool {
+	return !slices.Contains([]string{"", "{}", "null"}, string(headers))
+}
+
+func containsJSON(got api.Content, expected json.RawMessage) bool {
 	var want, have any
-	return client.Decode(api.Content{Payload: expected.Payload}, &want) == nil && client.Decode(got.Content, &have) == nil && contains(have, want)
+	return client.Decode(api.Content{Payload: expected}, &want) == nil && client.Decode(got, &have) == nil && contains(have, want)
 }
 
 // contains reports whether two decoded values are equal, ignoring extra object fields in have.
@@ -149,23 +192,41 @@ const (
 )
 
 // describe returns a line for each message.
-func describe(messages []api.StoredMessage) string {
+func describe(messages []api.StoredMessage) string { return list(messages, line) }
+
+func list[T any](items []T, format func(*T) string) string {
 	var text strings.Builder
-	for i := range messages[:min(len(messages), maxListed)] {
-		m := &messages[i]
-		fmt.Fprintf(&text, "\n  %s (message %d in %s, key %q, %s", show(m.Bytes()), m.MessageID, m.Channel, m.RoutingKey, m.State)
-		if m.Attempts > 1 {
-			fmt.Fprintf(&text, " after %d attempts", m.Attempts)
-		}
-		if m.Detail != "" {
-			text.WriteString(": " + m.Detail)
-		}
-		text.WriteString(")")
+	for i := range items[:min(len(items), maxListed)] {
+		text.WriteString("\n  " + format(&items[i]))
 	}
-	if len(messages) > maxListed {
-		fmt.Fprintf(&text, "\n  and %d more", len(messages)-maxListed)
+	if len(items) > maxListed {
+		fmt.Fprintf(&text, "\n  and %d more", len(items)-maxListed)
 	}
 	return text.String()
+}
+
+func line(m *api.StoredMessage) string {
+	state := m.State
+	if m.Cancelled {
+		state = "cancelled"
+	}
+	if m.Attempts > 1 {
+		state += fmt.Sprintf(" after %d attempts", m.Attempts)
+	}
+	if m.Detail != "" {
+		state += ": " + m.Detail
+	}
+	return fmt.Sprintf("%s (message %d in %s, key %q, %s)", show(m.Bytes()), m.MessageID, m.Channel, m.RoutingKey, state)
+}
+
+func details(headers json.RawMessage, delay *api.Duration) (text string) {
+	if hasHeaders(headers) {
+		text += ", headers " + show(headers)
+	}
+	if delay != nil {
+		text += ", delay " + time.Duration(*delay).String()
+	}
+	return text
 }
 
 func show(payload []byte) string {

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -86,6 +88,18 @@ func (r *recorder) failureOf(do func()) string {
 	return r.failure
 }
 
+const day = 24 * time.Hour
+
+func later(t *testing.T, b *leattest.Broker, queue, key string, payload any, delay time.Duration) domain.MessageID {
+	t.Helper()
+	m, err := client.Encode(payload, "")
+	assert.NoError(t, err)
+	m.RoutingKey, m.Delay, m.Headers = key, api.Duration(delay), []byte(`{"n":1}`)
+	published, err := b.Client.Publish(t.Context(), queue, m)
+	assert.NoError(t, err)
+	return published.MessageID
+}
+
 func TestKit_System(t *testing.T) {
 	url, config := serve(t), file(t, configuration)
 	type job struct{ N int }
@@ -158,6 +172,106 @@ func TestKit_System(t *testing.T) {
 			assert.Equal(t, "acked", b.Published("results")[0].State)
 		}))
 		assert.Contains(t, r.failureOf(func() { b.Wait(b.Publish("orders", "ann", job{9})) }), "not yet")
+
+		b.Timeout = time.Hour
+		first := later(t, b, "jobs", "bob", job{}, 2*day)
+		assert.Contains(t, r.failureOf(func() { b.Wait(b.Publish("jobs", "bob", job{})) }), fmt.Sprint("waits behind message ", first))
+	})
+
+	t.Run("a failed worker ends a wait", func(t *testing.T) {
+		r := &recorder{TB: t}
+		b := leattest.New(r, config)
+		b.Timeout = time.Hour
+		b.Go(func(ctx context.Context) error {
+			return b.Client.Consume(ctx, "typo", client.ConsumeConfig{}, forward(b))
+		})
+		assert.Regexp(t, "a worker failed.*typo", r.failureOf(func() { b.Wait(b.Publish("jobs", "", job{})) }))
+	})
+
+	t.Run("skipping time", func(t *testing.T) {
+		r := &recorder{TB: t}
+		b := leattest.New(r, config)
+		var (
+			mu   sync.Mutex
+			seen []string
+		)
+		note := func(ctx context.Context, d api.Delivery) (err error) {
+			mu.Lock()
+			defer mu.Unlock()
+			if seen = append(seen, strings.Trim(string(d.Payload), `"`)); string(d.Payload) == `"pay"` {
+				_, err = b.Client.Cancel(ctx, "results", d.RoutingKey)
+			}
+			return err
+		}
+		require.Empty(t, r.failureOf(func() {
+			later(t, b, "results", "ann", "suspend", 14*day)
+			later(t, b, "results", "ann", "warn", 10*day)
+			later(t, b, "results", "ann", "remind", 3*day)
+			assert.Zero(t, b.SkipDelaysBy(2*day))
+			assert.Equal(t, 1, b.SkipDelaysBy(day))
+			assert.Equal(t, 1, b.Drain("results", note))
+			assert.Equal(t, 2, b.SkipDelays())
+			assert.Equal(t, 2, b.Drain("results", note))
+
+			later(t, b, "results", "bob", "pay", 5*day)
+			later(t, b, "results", "bob", "suspend", 14*day)
+			b.SkipDelays()
+			b.Drain("results", note)
+			assert.Equal(t, []string{"remind", "warn", "suspend", "pay"}, seen)
+			b.AssertUncancelled("results", leattest.Expected{Payload: "suspend", Key: "ann", Delay: new(14 * day)}, "warn", "remind",
+				leattest.Expected{Payload: "pay", Headers: map[string]any{"n": 1}})
+		}))
+		for _, wrong := range []leattest.Expected{{Key: "ann"}, {Delay: new(4 * day)}, {Delay: new(time.Duration)}, {Headers: map[string]any{"n": 2}}} {
+			wrong.Payload = "pay"
+			assert.Contains(t, r.failureOf(func() { b.AssertUncancelled("results", "suspend", "warn", "remind", wrong) }), `headers {"n": 1}, delay 120h`)
+		}
+		assert.Contains(t, r.failureOf(func() { b.SkipDelaysBy(-day) }), "negative")
+
+		// With workers, the order holds across queues too. In a FIFO key, it is still that of the publishes.
+		require.Empty(t, r.failureOf(func() {
+			for _, queue := range []string{"jobs", "results"} {
+				b.Go(func(ctx context.Context) error { return b.Client.Consume(ctx, queue, client.ConsumeConfig{}, note) })
+				b.Wait(b.Publish(queue, "", "connected"))
+			}
+			last := later(t, b, "results", "", "e", 9*day)
+			later(t, b, "jobs", "eve", "c", 4*day)
+			later(t, b, "jobs", "eve", "d", day)
+			later(t, b, "results", "", "b", 3*day)
+			later(t, b, "jobs", "joe", "a", 2*day)
+			assert.Equal(t, 5, b.SkipDelays())
+			b.Wait(last)
+		}))
+		mu.Lock()
+		defer mu.Unlock()
+		assert.Equal(t, []string{"a", "b", "c", "d", "e"}, seen[6:])
+	})
+
+	t.Run("draining a stream", func(t *testing.T) {
+		r := &recorder{TB: t}
+		b := leattest.New(r, config)
+		handle := func(_ context.Context, m client.Message) error {
+			if m.RoutingKey == "bad" {
+				return errors.New("no such customer")
+			}
+			return nil
+		}
+		subscribe := func(config client.SubscribeConfig) func(context.Context) error {
+			return func(ctx context.Context) error { return b.Client.Subscribe(ctx, "orders", config, handle) }
+		}
+		require.Empty(t, r.failureOf(func() {
+			assert.Zero(t, b.DrainStream("orders", "totals", handle))
+			b.Publish("orders", "ann", job{})
+			b.Publish("orders", "bob", job{})
+			assert.Equal(t, 2, b.DrainStream("orders", "totals", handle))
+			b.DrainPoint("orders", "group", subscribe(client.SubscribeConfig{Point: "group", From: "earliest", Partitions: 8}))
+			b.Publish("orders", "bad", job{})
+		}))
+		assert.Contains(t, r.failureOf(func() { b.DrainStream("orders", "totals", handle) }), "no such customer")
+		_, err := b.Client.AlterPoint(t.Context(), "orders", "totals", api.PointPatch{MaxAttempts: new(20)}) // backoffs of 7 minutes
+		require.NoError(t, err)
+		assert.Contains(t, r.failureOf(func() {
+			b.DrainPoint("orders", "totals", subscribe(client.SubscribeConfig{Point: "totals", ReportFailures: true}))
+		}), "no such customer")
 	})
 
 	t.Run("a worker that ignores its context fails the test", func(t *testing.T) {
@@ -222,7 +336,7 @@ func TestMatches(t *testing.T) {
 	} {
 		got := api.StoredMessage{Content: leattest.Delivery(t, []byte(c.got)).Content}
 		got.ContentType = api.ContentJSON
-		assert.Equal(t, c.matches, matches(api.Message{Payload: []byte(c.expected)}, got), "%s and %s", c.expected, c.got)
+		assert.Equal(t, c.matches, matches(expectation{Payload: []byte(c.expected)}, arrival{StoredMessage: got}), "%s and %s", c.expected, c.got)
 	}
 }
 

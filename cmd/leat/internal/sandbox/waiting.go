@@ -1,9 +1,11 @@
 package sandbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -19,8 +21,6 @@ const pollEvery = 20 * time.Millisecond
 // backoff is the state that broker.messages gives to a message that is delayed because it has failed.
 const backoff = "backoff"
 
-func inBackoff(m *api.StoredMessage) bool { return m.State == backoff }
-
 // drain waits until a queue has only dead letters, and messages that are delayed on purpose. It skips backoffs: they are
 // random, so the number of attempts within a drain would otherwise depend on chance.
 func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) error {
@@ -29,19 +29,56 @@ func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) 
 		return err
 	}
 	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollEvery) {
+		held := b.skipped.held() // before the listing, so that a message released meanwhile is in one of the two
 		messages, err := b.messages(ctx, queue, "")
 		if err != nil {
 			return err
 		}
 		open := unfinished(messages, channel.Mode == "fifo")
 		if len(open) == 0 {
+			open = slices.DeleteFunc(messages, func(m api.StoredMessage) bool { return !held[m.MessageID] })
+		}
+		if len(open) == 0 {
 			return nil
 		}
 		if time.Now().After(deadline) {
 			return fmt.Errorf("%s was not drained within %v. It still has:%s", queue, timeout, describe(open))
 		}
-		if _, err := b.makeDue(ctx, open, inBackoff); err != nil {
+		if err := b.skipBackoffs(ctx, open); err != nil {
 			return err
+		}
+	}
+}
+
+// drainPoint waits until a replication point has passed all messages of its stream. The reader may still have to create
+// the point. Readers wait out a backoff by themselves, so it cannot be skipped: the point has a short one meanwhile.
+func (b broker) drainPoint(ctx context.Context, stream, name string, timeout time.Duration) error {
+	var usual api.Duration // the point's maxDelay, once it is shortened
+	setMaxDelay := func(delay api.Duration) error {
+		_, err := b.AlterPoint(context.WithoutCancel(ctx), stream, name, api.PointPatch{Retry: &api.RetryPatch{MaxDelay: &delay}})
+		return err
+	}
+	defer func() {
+		if usual > 0 {
+			_ = setMaxDelay(usual) // fails only if the point or its broker is gone
+		}
+	}()
+	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollEvery) {
+		p, err := b.Point(ctx, stream, name)
+		switch {
+		case refused(err, domain.PointNotFound) && time.Now().Before(deadline):
+			continue
+		case err != nil || p.Lag == 0:
+			return err
+		case p.Paused != "":
+			return fmt.Errorf("point %s of %s has stopped: %s", name, stream, p.Paused)
+		case time.Now().After(deadline):
+			return fmt.Errorf("%s was not drained within %v. Point %s is at offset %d of %d", stream, timeout, name, p.Next, p.End)
+		case usual == 0 && p.Retry.MaxDelay > 0:
+			usual = p.Retry.MaxDelay
+			if err := setMaxDelay(api.Duration(time.Millisecond)); err != nil {
+				return err
+			}
 		}
 	}
 }
@@ -62,65 +99,93 @@ func unfinished(messages []api.StoredMessage, fifo bool) (open []api.StoredMessa
 }
 
 // wait waits until a message's flow (the messages connected by causes and copies) has finished. Meanwhile, it skips the
-// retry backoffs of all queues.
+// retry backoffs of all queues. It fails early if all that is left waits behind delays that outlast the timeout.
 func (b broker) wait(ctx context.Context, id domain.MessageID, timeout time.Duration) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	ended := make(chan error, 1)
-	go func() {
-		_, err := b.WaitForFlow(ctx, id, timeout)
-		ended <- err
-	}()
-	for {
-		select {
-		case err := <-ended:
+	var before []api.FlowStep
+	for deadline := time.Now().Add(timeout); ; {
+		held := b.skipped.held()
+		flow, err := b.WaitForFlow(ctx, id, 2*pollEvery)
+		if i := slices.IndexFunc(flow.Messages, func(m api.FlowMessage) bool { return held[m.MessageID] }); err == nil && i >= 0 {
+			err = fmt.Errorf("message %d in %s waits for skipped messages that were due before it", flow.Messages[i].MessageID, flow.Messages[i].Channel)
+			supervise.Sleep(ctx, pollEvery)
+		} else if flow.Outcome != api.FlowPending {
 			return err
-		case <-time.After(2 * pollEvery):
-			if _, err := b.skip(ctx, inBackoff); err != nil {
-				return err
-			}
+		}
+		if time.Now().After(deadline) {
+			return err
+		}
+		// The delays are deliberate if they are still the same after the backoffs were skipped.
+		blocked := blockedSteps(flow.Unfinished, held, deadline)
+		if len(blocked) > 0 && reflect.DeepEqual(blocked, before) {
+			return fmt.Errorf("the flow of message %d cannot finish unless the test skips time. %s", id, flow.Summary)
+		}
+		before = blocked
+		delayed, err := b.delayed(ctx)
+		if err = cmp.Or(err, b.skipBackoffs(ctx, delayed)); err != nil {
+			return err
 		}
 	}
 }
 
-// skip makes the selected delayed messages of all queues due, and counts them.
-func (b broker) skip(ctx context.Context, selected func(*api.StoredMessage) bool) (int, error) {
-	channels, err := b.Channels(ctx)
-	if err != nil {
-		return 0, err
+// blockedSteps returns the pending steps of a flow if all of them wait behind messages that are due after the deadline.
+func blockedSteps(steps []api.FlowStep, held map[domain.MessageID]bool, deadline time.Time) (blocked []api.FlowStep) {
+	for _, step := range steps {
+		switch {
+		case held[step.MessageID] || held[step.Behind]:
+			return nil
+		case step.Status == "delayed":
+		case step.BehindUntil == nil || step.BehindUntil.Before(deadline):
+			return nil
+		default:
+			blocked = append(blocked, step)
+		}
 	}
-	// List all delayed messages before making any due. Otherwise, delayed messages that their handlers publish might be
-	// made due too, depending on timing.
-	var delayed []api.StoredMessage
+	return blocked
+}
+
+// delayed returns the delayed messages of all queues.
+func (b broker) delayed(ctx context.Context) (all []api.StoredMessage, err error) {
+	channels, err := b.Channels(ctx)
 	for i := range channels {
 		if c := &channels[i]; c.Counts != nil && c.Counts.Delayed > 0 {
 			messages, err := b.messages(ctx, c.Name, "delayed")
 			if err != nil && !gone(err) {
-				return 0, err
+				return nil, err
 			}
-			delayed = append(delayed, messages...)
+			all = append(all, messages...)
 		}
 	}
-	return b.makeDue(ctx, delayed, selected)
+	return all, err
 }
 
-func (b broker) makeDue(ctx context.Context, messages []api.StoredMessage, selected func(*api.StoredMessage) bool) (n int, err error) {
+func (b broker) skipBackoffs(ctx context.Context, messages []api.StoredMessage) error {
 	for i := range messages {
-		if m := &messages[i]; selected(m) {
-			_, err := b.AlterMessage(ctx, m.Channel, m.MessageID, api.MessagePatch{Delay: new(api.Duration)})
-			if err != nil && !gone(err) {
-				return n, err
+		if m := &messages[i]; m.State == backoff {
+			if err := b.reschedule(ctx, m, dueNow); err != nil {
+				return err
 			}
-			n++
 		}
 	}
-	return n, nil
+	return nil
+}
+
+var dueNow = api.MessagePatch{Delay: new(api.Duration)}
+
+func (b broker) reschedule(ctx context.Context, m *api.StoredMessage, patch api.MessagePatch) error {
+	if _, err := b.AlterMessage(ctx, m.Channel, m.MessageID, patch); !gone(err) {
+		return err
+	}
+	return nil
 }
 
 // gone reports whether a consumer has taken a message, or the test has deleted a queue, since it was listed.
 func gone(err error) bool {
+	return refused(err, domain.MessageNotWaiting) || refused(err, domain.ChannelNotFound)
+}
+
+func refused(err error, code domain.Code) bool {
 	p, ok := errors.AsType[*api.Problem](err)
-	return ok && (p.Code == domain.MessageNotWaiting || p.Code == domain.ChannelNotFound)
+	return ok && p.Code == code
 }
 
 // messages returns the messages of a queue that are in a state, or all for "", by ascending id.

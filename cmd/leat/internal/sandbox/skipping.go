@@ -1,0 +1,175 @@
+package sandbox
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"leat/api"
+	"leat/eventstore/domain"
+	"leat/eventstore/supervise"
+)
+
+// simultaneous is the gap up to which two due times count as one moment. Messages that a test publishes with the same delay
+// are that close, and would be handled side by side in production too.
+const simultaneous = 10 * time.Second
+
+// timeline has the messages whose delays were skipped, in the order in which they were due, until they have been handled.
+//
+// A queue delivers its ready messages by priority and ID, and different queues have no common order. So making all of them due at
+// once would lose the order of their times. A message is therefore held, which means that it stays delayed, for as long as it
+// could overtake an earlier one.
+type timeline struct {
+	mu      sync.Mutex
+	entries []entry
+	moments int
+}
+
+type entry struct {
+	api.StoredMessage
+	moment int // the same for messages that were due simultaneously
+	held   bool
+}
+
+// waitsFor reports whether the message has to be held until an earlier one is finished. served says that the earlier one's queue
+// has workers. Without any, only the order within that queue matters, or a drain of another queue would never end.
+func (e *entry) waitsFor(earlier *entry, served bool) bool {
+	later := e.moment > earlier.moment
+	switch {
+	case later && served:
+		return true
+	case e.Channel != earlier.Channel:
+		return false
+	case e.Priority != earlier.Priority:
+		return later && e.Priority > earlier.Priority
+	default:
+		return e.MessageID < earlier.MessageID
+	}
+}
+
+// held returns the messages that were skipped, but are not due yet.
+func (t *timeline) held() map[domain.MessageID]bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	ids := map[domain.MessageID]bool{}
+	for i := range t.entries {
+		if e := &t.entries[i]; e.held {
+			ids[e.MessageID] = true
+		}
+	}
+	return ids
+}
+
+// skip lets time pass for the delayed messages of all queues, and returns how many become due. It moves the others' times forward.
+func (b broker) skip(ctx context.Context, by time.Duration) (due int, err error) {
+	if by < 0 {
+		return 0, errors.New("the time to skip must not be negative")
+	}
+	t := b.skipped
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	// List all delayed messages before making any due. Otherwise, delayed messages that their handlers publish might be
+	// skipped too, depending on timing.
+	delayed, err := b.delayed(ctx)
+	if err != nil {
+		return 0, err
+	}
+	slices.SortStableFunc(delayed, func(x, y api.StoredMessage) int { return x.DueAt.Compare(*y.DueAt) })
+	now, last := time.Now(), time.Time{}
+	for i := range delayed {
+		switch m := &delayed[i]; {
+		case slices.ContainsFunc(t.entries, func(e entry) bool { return e.held && e.MessageID == m.MessageID }):
+		case m.DueAt.Sub(now) <= by:
+			if m.DueAt.Sub(last) > simultaneous {
+				t.moments, last = t.moments+1, *m.DueAt
+			}
+			t.entries, due = append(t.entries, entry{*m, t.moments, true}), due+1
+		case m.State != backoff: // a new time would turn a backoff into a deliberate delay, which drain does not skip
+			if err := b.reschedule(ctx, m, api.MessagePatch{DeliverAt: new(m.DueAt.Add(-by))}); err != nil {
+				return 0, err
+			}
+		}
+	}
+	return due, b.release(ctx)
+}
+
+// keepReleasing makes held messages due when their turn comes, until the context ends.
+func (b broker) keepReleasing(ctx context.Context, log *slog.Logger) {
+	for supervise.Sleep(ctx, pollEvery) {
+		var err error
+		b.skipped.mu.Lock()
+		if slices.ContainsFunc(b.skipped.entries, func(e entry) bool { return e.held }) {
+			err = b.release(ctx)
+		}
+		b.skipped.mu.Unlock()
+		if err != nil && ctx.Err() == nil {
+			log.Warn("release skipped messages", "error", err)
+		}
+	}
+}
+
+// release makes those held messages due that cannot overtake an earlier one. The caller has locked the timeline.
+func (b broker) release(ctx context.Context) error {
+	t := b.skipped
+	open, served, err := b.progress(ctx)
+	if err != nil {
+		return err
+	}
+	t.entries = slices.DeleteFunc(t.entries, func(e entry) bool { return open[e.MessageID] == nil })
+	for i := range t.entries {
+		e := &t.entries[i]
+		if e.held = e.held && sameDelay(open[e.MessageID], &e.StoredMessage); !e.held {
+			continue
+		}
+		obstacle := slices.IndexFunc(t.entries[:i], func(earlier entry) bool {
+			return e.waitsFor(&earlier, served[earlier.Channel])
+		})
+		if obstacle < 0 {
+			err = b.reschedule(ctx, &e.StoredMessage, dueNow)
+			e.held = err != nil
+		} else if earlier := &t.entries[obstacle]; !earlier.held && open[earlier.MessageID].State == backoff {
+			err = b.reschedule(ctx, &earlier.StoredMessage, dueNow) // its retry falls into the skipped time too
+			open[earlier.MessageID].State = "ready"
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sameDelay reports whether a message is still delayed as it was. The application may have rescheduled it.
+func sameDelay(now, then *api.StoredMessage) bool {
+	return now.DueAt != nil && now.DueAt.Equal(*then.DueAt)
+}
+
+// progress returns the unfinished and the held messages of the timeline's queues, and says which of those queues have workers.
+func (b broker) progress(ctx context.Context) (open map[domain.MessageID]*api.StoredMessage, served map[string]bool, err error) {
+	open, served = map[domain.MessageID]*api.StoredMessage{}, map[string]bool{}
+	all := map[domain.MessageID]*api.StoredMessage{}
+	for i := range b.skipped.entries {
+		e := &b.skipped.entries[i]
+		if _, listed := served[e.Channel]; !listed {
+			c, err := b.Channel(ctx, e.Channel)
+			messages, unlisted := b.messages(ctx, e.Channel, "")
+			if err = cmp.Or(err, unlisted); err != nil && !gone(err) {
+				return nil, nil, err
+			}
+			served[e.Channel] = err == nil && *c.Counts.Consumers > 0 && c.Policy.Paused == ""
+			for n := range messages {
+				all[messages[n].MessageID] = &messages[n]
+			}
+			for _, m := range unfinished(messages, c.Mode == "fifo") {
+				open[m.MessageID] = &m
+			}
+		}
+		if m := all[e.MessageID]; e.held && m != nil && sameDelay(m, &e.StoredMessage) {
+			open[e.MessageID] = m
+		}
+	}
+	return open, served, nil
+}
