@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -113,7 +112,7 @@ func (k *consumer) work(ctx context.Context, stop context.CancelCauseFunc) *sync
 				if len(batch) == 0 {
 					return
 				}
-				if errors.Is(k.call(ctx, batch), ErrStop) {
+				if err := k.call(ctx, batch); stops(err) || slices.ContainsFunc(verdictOf(err).each, stops) {
 					k.lanes.close()
 					stop(ErrStop)
 				}
@@ -162,26 +161,32 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 	err := errExited
 	defer func() { k.conclude(batch, err, ctx.Err() != nil) }()
 	err = safely(func() error { return k.handle(mine, deliveries) })
+	if each := slices.Clone(verdictOf(err).each); len(each) > 0 {
+		for i := range each {
+			each[i] = safely(func() error { return each[i] })
+		}
+		err = each
+	}
 	return err
 }
 
 // conclude settles a batch with the result of its handler.
 func (k *consumer) conclude(batch []*held, err error, ending bool) {
-	failure, panicked := errors.AsType[*panicError](err)
+	failure, panicked := err.(*panicError) //nolint:errorlint // one result of a BatchError does not stand for the others
 	if panicked {
 		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
 			"panic", failure.value, "stack", string(failure.stack))
 	}
-	each, separate := errors.AsType[BatchError](err)
+	each := verdictOf(err).each
 	for i, h := range batch {
 		result := err
-		if separate && i < len(each) {
+		if i < len(each) {
 			result = each[i]
 		}
 		if !k.settle(h, result, ending) || panicked {
 			continue
 		}
-		if _, decided := errors.AsType[*NackError](result); !decided {
+		if verdictOf(result).nack == nil {
 			k.config.Logger.Warn("the message was not handled", "queue", k.queue, "message", h.delivery.MessageID, "error", result)
 		}
 	}
@@ -212,17 +217,16 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	h.cancel, h.waiting = nil, false
 	k.reports.finish(h)
 	s := settlement{held: []*held{h}}
-	switch {
-	case err == nil || errors.Is(err, ErrStop): // ack even if the lease seems lost: only the server knows whether it is too late
+	switch v := verdictOf(err); {
+	case v.kind == verdictAck || v.kind == verdictStop: // ack even if the lease seems lost: only the server knows whether it is too late
 		k.outbox = append(k.outbox, s)
 		signal(k.changed)
 		return false
 	case h.lost || h.session != k.sessions:
 		k.forget(h) // the server has already requeued the message
 		return false
-	case ending || errors.Is(err, ErrRelease):
-		snooze, _ := errors.AsType[snoozeError](err)
-		s.back, s.delay = true, time.Duration(snooze)
+	case ending || v.kind == verdictRelease:
+		s.back, s.delay = true, v.delay
 	default:
 		frame := nackOf(err)
 		s.nack = &frame

@@ -76,7 +76,7 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
 	if len(batch) > 1 {
-		if err := safely(func() error { return p.handle(ctx, batch) }); err == nil || errors.Is(err, ErrStop) {
+		if err := safely(func() error { return p.handle(ctx, batch) }); err == nil || stops(err) {
 			return err
 		}
 	}
@@ -87,7 +87,7 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 		}
 		switch err := p.one(ctx, m, withdrawn); {
 		case errors.Is(err, errAssignmentLost):
-		case errors.Is(err, ErrStop):
+		case stops(err):
 			stop = err // the whole batch counts as handled, so finish it before stopping
 		case err != nil:
 			return err
@@ -108,7 +108,7 @@ func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan stru
 		default:
 		}
 		failure := safely(func() error { return p.handle(ctx, []Message{m}) })
-		if failure == nil || errors.Is(failure, ErrStop) || ctx.Err() != nil {
+		if failure == nil || stops(failure) || ctx.Err() != nil {
 			return failure
 		}
 		select {

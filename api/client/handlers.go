@@ -26,7 +26,7 @@ func safely(do func() error) (err error) {
 		}
 	}()
 	if err = do(); err != nil {
-		_, _ = err.Error(), errors.Is(err, errExited)
+		_, _, _ = verdictOf(err), err.Error(), errors.Is(err, errExited)
 	}
 	return err
 }

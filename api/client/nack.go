@@ -73,7 +73,7 @@ func WithClass(class string, err error) error {
 // nackError returns a copy of the NackError in err, or a new one that wraps err. This lets helpers such as WithClass
 // and Discard be nested in any order.
 func nackError(err error) *NackError {
-	if inner, ok := errors.AsType[*NackError](err); ok {
+	if inner := verdictOf(err).nack; inner != nil {
 		nack := *inner
 		return &nack
 	}
@@ -87,7 +87,7 @@ const maxReason = 16 << 10
 // nackOf returns the frame for a handler's error.
 func nackOf(err error) api.NackFrame {
 	frame := api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: reasonOf(err), Stack: stackOf(err)}
-	if nack, ok := errors.AsType[*NackError](err); ok {
+	if nack := verdictOf(err).nack; nack != nil {
 		frame.Action, frame.Delay, frame.ErrorClass = nack.action(), (*api.Duration)(nack.Delay), strings.ToValidUTF8(nack.Class, "\uFFFD")
 	} else if _, ok := errors.AsType[*panicError](err); ok {
 		frame.ErrorClass = "panic"

@@ -1,7 +1,9 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -69,10 +71,37 @@ func (c *Client) CancelMessage(ctx context.Context, queue string, id domain.Mess
 }
 
 // Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. Messages in
-// flight and dead letters stay. To replace the messages, cancel and publish with Transact.
+// flight and dead letters stay. See also Replace.
 func (c *Client) Cancel(ctx context.Context, queue, key string) (int64, error) {
 	result, err := call[api.CancelResult](ctx, c, post(queue, "cancel", api.CancelRequest{RoutingKey: key}))
 	return result.Cancelled, err
+}
+
+// Replace cancels the waiting messages of the message's routing key, and publishes the message, atomically. With a Delay,
+// that debounces the key. A message that a consumer has received or prefetched is in flight, and stays. Replace needs the right
+// cancel or recover besides publish.
+//
+// A message without a DedupID gets one, and if the response is lost, Replace repeats the request for up to a minute. Only after
+// an *UnansweredError is the outcome unknown.
+func (c *Client) Replace(ctx context.Context, queue string, message api.Message) (api.Published, error) {
+	message.DedupID = cmp.Or(message.DedupID, rand.Text())
+	t := api.Transaction{
+		Cancel:  []api.TransactionCancel{{Queue: queue, RoutingKey: message.RoutingKey}},
+		Publish: []api.TransactionPublish{{Channel: queue, PublishRequest: api.PublishRequest{Messages: []api.Message{message}}}},
+	}
+	result, lost, err := retryUntilKnown(ctx, func() (api.TransactionResult, error) {
+		ctx, cancel := context.WithTimeout(ctx, appendSilence)
+		defer cancel()
+		return c.Transact(ctx, t)
+	})
+	switch {
+	case err == nil:
+		return result.Publish[0].Messages[0], nil
+	case lost != nil:
+		return api.Published{}, &UnansweredError{err}
+	default:
+		return api.Published{}, err
+	}
 }
 
 func messagePath(queue string, id domain.MessageID) []string {

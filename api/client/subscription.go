@@ -325,7 +325,7 @@ func (s *subscription) call(ctx context.Context, number int, batch []Message, st
 
 // conclude notes the result of a handler.
 func (s *subscription) conclude(ctx context.Context, number int, batch []Message, err error) {
-	handled := err == nil || errors.Is(err, ErrStop)
+	handled := err == nil || stops(err)
 	s.mu.Lock()
 	if handled {
 		for i := range batch {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -62,6 +63,7 @@ func (j *job) subscribe(ctx context.Context) error {
 type order struct {
 	Do, Until, Gate string
 	Odd             int
+	Error           any
 }
 
 func orderOf(content api.Content) (o order) {
@@ -100,6 +102,10 @@ func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
 		}
 	case "odd":
 		return odd[o.Odd%len(odd)]()
+	case "compose":
+		if o.Error != "overdue" || overdue.Add(1) <= 3 {
+			return compose(o.Error)
+		}
 	case "crash":
 		os.Exit(137)
 	case "slow":
@@ -116,6 +122,28 @@ func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
 		return j.once(ctx, d)
 	}
 	return nil
+}
+
+var overdue atomic.Int32
+
+// compose builds an error from a name, or from a list of "wrap" or "join" and further errors.
+func compose(shape any) error {
+	list, nested := shape.([]any)
+	if !nested {
+		failure := errors.New("no order 7")
+		return map[any]error{
+			"fail": failure, "fatal": client.WithClass("Fatal", failure), "dead": client.DeadLetter(failure), "discard": client.Discard(failure),
+			"stop": client.ErrStop, "snooze": client.Snooze(time.Hour), "overdue": client.Snooze(-time.Millisecond),
+		}[shape]
+	}
+	var members []error
+	for _, member := range list[1:] {
+		members = append(members, compose(member))
+	}
+	if list[0] == "wrap" {
+		return fmt.Errorf("wrapped: %w", members[0])
+	}
+	return errors.Join(members...)
 }
 
 var odd = []func() error{

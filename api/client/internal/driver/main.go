@@ -17,6 +17,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/domain"
 )
 
 type job struct {
@@ -53,7 +54,7 @@ func run() (err error) {
 	defer stop()
 	jobs := map[string]func(context.Context) error{
 		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.request, "ledger": j.ledger,
-		"keys": j.keys, "project": j.project,
+		"keys": j.keys, "project": j.project, "replace": j.replace, "triage": j.triage,
 	}
 	return jobs[j.Do](ctx)
 }
@@ -149,6 +150,34 @@ func (j *job) ledger(ctx context.Context) error {
 	}
 	point, err := j.leat.WaitForPoint(ctx, j.Channel, j.Point, 0, time.Second)
 	say("ledger", fields{"seen": []any{code(conflict), history.Version, code(behind), duplicates, point.Next}})
+	return err
+}
+
+func (j *job) replace(ctx context.Context) error {
+	for _, given := range j.Messages {
+		stored, err := j.leat.Replace(ctx, j.Channel, api.Message{RoutingKey: given.Key, Payload: []byte(given.Value), Delay: api.Duration(time.Hour)})
+		if err != nil {
+			say("replaced", fields{"result": code(err)})
+			continue
+		}
+		say("replaced", fields{"result": stored.MessageID})
+	}
+	return nil
+}
+
+// triage lists the dead letters of ann, recovers the first of them, and purges those of bob.
+func (j *job) triage(ctx context.Context) error {
+	page, err := j.leat.DeadLetters(ctx, j.Channel, client.DeadLettersFilter{MessagesFilter: client.MessagesFilter{RoutingKey: new("ann")}})
+	if err != nil {
+		return err
+	}
+	first := page.DeadLetters[0]
+	recovered, err := j.leat.Recover(ctx, j.Channel, api.RecoverRequest{IDs: []domain.MessageID{first.MessageID}}, nil)
+	if err != nil {
+		return err
+	}
+	purged, err := j.leat.PurgeDeadLetters(ctx, j.Channel, api.PurgeDeadLettersRequest{Filter: &api.DeadLettersFilter{RoutingKey: new("bob")}}, nil)
+	say("triage", fields{"seen": []any{len(page.DeadLetters), first.Payload, first.Detail, recovered.Recovered, purged.Purged}})
 	return err
 }
 

@@ -22,6 +22,7 @@ type keyCall struct {
 	Snapshot       *client.Snapshot
 	AllowTrimmed   bool
 	DedupID        string
+	Every          int
 }
 
 func (j *job) keys(ctx context.Context) error {
@@ -65,6 +66,20 @@ func (j *job) callKey(ctx context.Context, c keyCall, seen fields) (api.PublishR
 	switch c.Method {
 	case "append":
 		return j.leat.AppendIf(ctx, j.Channel, c.Key, c.Expected, c.Others, c.Events...)
+	case "fold":
+		folded := 0
+		snapshots := client.Snapshots[[]int]{Stream: j.Channel + ".snapshots", Every: c.Every}
+		snapshots.Fold = func(amounts []int, event api.StreamMessage) ([]int, error) {
+			var amount int
+			err := client.Decode(event.Content, &amount)
+			folded++
+			return append(amounts, amount), err
+		}
+		return client.UpdateState(ctx, j.leat, j.Channel, c.Key, snapshots, client.UpdateConfig{}, func(amounts []int) ([]api.Message, error) {
+			seen["state"], seen["folded"] = append([]int{}, amounts...), folded
+			clear(amounts) // must not reach the snapshot
+			return c.Events, nil
+		})
 	case "update":
 		return j.leat.UpdateWith(ctx, j.Channel, c.Key, client.UpdateConfig{Snapshot: c.Snapshot, AllowTrimmed: c.AllowTrimmed, DedupID: c.DedupID}, decide)
 	default:

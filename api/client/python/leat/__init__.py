@@ -7,6 +7,7 @@ from leat._history import EventData, History, Snapshot
 from leat._inbox import AsyncInbox, Inbox
 from leat._message import Message
 from leat._payload import PayloadError
+from leat._snapshots import Snapshots
 from leat._sync import Client
 
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "Nack",
     "PayloadError",
     "Snapshot",
+    "Snapshots",
     "Snooze",
     "Stop",
     "types",

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import ssl
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -9,6 +10,7 @@ from typing import Any, Literal, Self, TypedDict, Unpack
 
 from leat._causes import Causes, causes_of, id_of
 from leat._consumer import Consumer
+from leat._dead_letters import DeadLetters
 from leat._errors import Error
 from leat._flows import await_flow, complete, page_of
 from leat._history import key_of
@@ -21,8 +23,8 @@ from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persis
 from leat._subscription import Subscription
 from leat._tx import TxOptions, cancel_statement, execute_async, publish_statement
 from leat._values import Duration, Key, duration, moment, seconds
-from leat._versions import EventStore
-from leat.types import Channel, Flow, PolicyPatch, Published
+from leat._versions import EventStore, retry_until_known
+from leat.types import Channel, Flow, PolicyPatch, Published, TransactionResult
 
 
 class ConsumeOptions(TypedDict, total=False):
@@ -49,7 +51,7 @@ class SubscribeOptions(TypedDict, total=False):
     report_failures: bool
 
 
-class AsyncClient(EventStore):
+class AsyncClient(EventStore, DeadLetters):
     """Calls a broker from one event loop. Use it with `async with`, or close it."""
 
     def __init__(
@@ -139,25 +141,71 @@ class AsyncClient(EventStore):
         :param caused_by: up to 100 earlier messages, or their ids. Default: in a handler of consume or subscribe, its
             message.
         """
-        if isinstance(key, uuid.UUID):
-            key = str(key)
-        if dedup_id is None:
-            dedup_id = uuid.uuid4().hex
+        message = self._message(
+            payload,
+            key=key,
+            headers=headers,
+            content_type=content_type,
+            priority=priority,
+            delay=delay,
+            deliver_at=deliver_at,
+            ttl=ttl,
+            expires_at=expires_at,
+            dedup_id=dedup_id,
+            caused_by=caused_by,
+        )
+        line = dumps(message).encode()
+        if channel not in self._publishers:
+            self._publishers[channel] = Publisher(self, channel, on_idle=self._publishers.pop)
+        return await self._publishers[channel].publish(line, message.get("routingKey", ""), repeatable=dedup_id != "")
+
+    async def replace(self, queue: str, payload: Any, **options: Unpack[TxOptions]) -> Published:
+        """Cancels the waiting messages of a key and publishes a new one, atomically. With a delay, that debounces.
+
+        A message that a consumer has received or prefetched is in flight, and stays. It needs the right cancel or
+        recover besides publish. If the response is lost, it repeats the request for up to a minute.
+
+        :param options: those of publish. key is required.
+        """
+        message = self._message(payload, **options)
+        cancel = {"queue": queue, "routingKey": message.get("routingKey", "")}
+        body = dumps({"cancel": [cancel], "publish": [{"channel": queue, "messages": [message]}]}).encode()
+        send = functools.partial(self._send, "POST", "/v1/transactions", {}, body, silence=45)
+        lost: list[Error] = []
+        try:
+            result: TransactionResult = await (retry_until_known(send, lost) if "dedupId" in message else send())
+        except Error as error:
+            error.uncertain |= bool(lost)
+            raise
+        return result["publish"][0]["messages"][0]
+
+    def _message(
+        self,
+        payload: Any,
+        *,
+        key: Key = "",
+        headers: Mapping[str, Any] | None = None,
+        content_type: str | None = None,
+        priority: int = 0,
+        delay: Duration | None = None,
+        deliver_at: datetime | None = None,
+        ttl: Duration | None = None,
+        expires_at: datetime | None = None,
+        dedup_id: Key | None = None,
+        caused_by: Causes | None = None,
+    ) -> dict[str, Any]:
+        """Returns a message as the HTTP API takes it."""
         message = {
-            "routingKey": key,
+            "routingKey": str(key) if isinstance(key, uuid.UUID) else key,
             "priority": priority,
             "delay": duration("delay", delay),
             "deliverAt": moment("deliver_at", deliver_at),
             "ttl": duration("ttl", ttl),
             "expiresAt": moment("expires_at", expires_at),
-            "dedupId": dedup_id,
+            "dedupId": uuid.uuid4().hex if dedup_id is None else dedup_id,
             "causedBy": causes_of(self, caused_by),
         }
-        message = {field: value for field, value in message.items() if value}
-        line = dumps(message | encode(payload, content_type, headers)).encode()
-        if channel not in self._publishers:
-            self._publishers[channel] = Publisher(self, channel, on_idle=self._publishers.pop)
-        return await self._publishers[channel].publish(line, key or "", repeatable=dedup_id != "")
+        return {field: value for field, value in message.items() if value} | encode(payload, content_type, headers)
 
     async def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
         """Stores a message in the caller's database transaction, and returns its id. It commits or rolls back with it.
@@ -173,7 +221,7 @@ class AsyncClient(EventStore):
     async def cancel(self, queue: str, key: Key) -> int:
         """Removes the ready and delayed messages of a routing key, and returns their number, which may be 0.
 
-        Messages in flight and dead letters stay. To replace the messages, cancel and publish with transact.
+        Messages in flight and dead letters stay. See also replace.
         """
         result = await self.call("POST", "/v1/queues/{name}/cancel", {"routingKey": key_of(key or "")}, name=queue)
         return int(result["cancelled"])

@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from leat._errors import BatchError, Error, Nack, Snooze, Stop, reason, refusal, stack
+from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, reason, refusal, stack
 from leat._message import dumps, read
 from leat._reader import Item, Reader, Work
 from leat._transport import Transport
@@ -212,17 +212,18 @@ class Consumer(Reader):
         if self.stall:
             self.stall.cancel()
         self.stall, self.stalled = None, False
-        results = error.results if isinstance(error, BatchError) else ()
+        found = None if error is None else decisive(error)
+        results = found.results if isinstance(found, BatchError) else ()
         for i, item in enumerate(batch):
             self._finish(item, results[i] if i < len(results) else error)
 
-    def _finish(self, item: Item, error: BaseException | None) -> None:
-        receipt = item.message.fields["receipt"]
+    def _finish(self, item: Item, raised: BaseException | None) -> None:
+        receipt, error = item.message.fields["receipt"], None if raised is None else decisive(raised)
         if self.working:
             self.finished.append(receipt)
         if isinstance(error, Stop):
             self.stop()
-        if error is None or isinstance(error, Stop):
+        if raised is None or isinstance(error, Stop):
             self.settlements[receipt] = ACK  # ack even after a lost lease: the broker decides if it is too late
             return
         if self.held.get(receipt) is not item:
@@ -231,8 +232,8 @@ class Consumer(Reader):
             self.settlements[receipt] = RELEASE
         else:
             if not isinstance(error, Nack):
-                log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=error)
-            self.settlements[receipt] = self._accepted(settlement(error))
+                log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=raised)
+            self.settlements[receipt] = self._accepted(settlement(raised))
         if self.fifo:  # later messages of the routing key must not overtake this one's redelivery
             if delivery_of(item) == self.delivery:
                 self.failed_keys.add(item.message.key)
@@ -316,10 +317,11 @@ def delivery_of(item: Item) -> str:
     return str(item.message.fields["receipt"]).partition(":")[0]
 
 
-def settlement(error: BaseException) -> Mapping[str, Any]:
+def settlement(raised: BaseException) -> Mapping[str, Any]:
     """Returns the frame that settles a message whose handler has failed."""
+    error = decisive(raised)
     if not isinstance(error, Nack):
-        return {**failure(reason(error), type(error).__name__), "stack": stack(error)}
+        return {**failure(reason(error), type(error).__name__), "stack": stack(raised)}
     if error.action == "release" and error.delay is None:
         return RELEASE
     try:
@@ -336,7 +338,7 @@ def settlement(error: BaseException) -> Mapping[str, Any]:
         "reason": reason(error) or "Nack",
         "errorClass": reason(Exception(error.error_class or "")),
         "delay": duration("delay", error.delay),
-        "stack": stack(error) if error.__cause__ is not None or error.__context__ is not None else "",
+        "stack": "" if error is raised and error.__cause__ is None and error.__context__ is None else stack(raised),
     }
     return {field: value for field, value in frame.items() if value}
 

@@ -3,12 +3,12 @@ from __future__ import annotations
 import dataclasses
 import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Literal
 
 import aiohttp
 
-from leat._values import Duration
+from leat._values import Duration, seconds
 from leat.types import Problem
 
 
@@ -80,6 +80,10 @@ class Nack(Exception):
     After any other exception the message is retried, and its error class is the name of the exception.
     """
 
+    action: Literal["retry", "deadLetter", "discard", "release"] = "retry"  # for a subclass that skips __init__
+    delay: Duration | None = None
+    error_class = ""
+
     def __init__(
         self,
         reason: str = "",
@@ -115,10 +119,38 @@ class Snooze(Nack):
 class BatchError(Exception):
     """A batch handler of a queue raises it to decide about each message separately."""
 
+    results: Sequence[BaseException | None] = ()
+
     def __init__(self, results: Sequence[BaseException | None]) -> None:
         """:param results: for each message None to ack it, or what a handler of single messages would raise."""
         super().__init__(results)
-        self.results = results
+        self.results = [
+            result if result is None or isinstance(result, BaseException) else TypeError(f"no exception: {result!r}")
+            for result in results
+        ]
+
+
+def decisive(error: BaseException, outer: tuple[int, ...] = ()) -> BaseException:
+    """Returns the exception that decides what happens to a message, by the rules in docs/guides/retries.md.
+
+    :param outer: the ids of the exceptions that contain it, which may form a cycle.
+    """
+    decision = Nack | Stop | BatchError
+    if isinstance(error, decision) or id(error) in outer or len(outer) > 50:
+        return error
+    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]
+    found = max((decisive(e, (*outer, id(error))) for e in inner if e is not None), key=precedence, default=error)
+    return found if isinstance(found, decision) or type(error) in (ExceptionGroup, BaseExceptionGroup) else error
+
+
+def precedence(error: BaseException) -> tuple[int, float]:
+    """Orders the members of a group, so that one's ack, discard or snooze never hides another's failure."""
+    kind, delay = "stop" if isinstance(error, Stop) else "batch" if isinstance(error, BatchError) else "failure", 0.0
+    if isinstance(error, Nack):
+        kind = error.action if error.action in ("discard", "release", "deadLetter") else "retry"
+        with suppress(TypeError, ValueError, OverflowError):  # settling reports an invalid delay
+            delay = seconds("delay", error.delay or 0)
+    return ("stop", "batch", "discard", "release", "failure", "retry", "deadLetter").index(kind), delay
 
 
 def reason(error: BaseException) -> str:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from leat._errors import Error, Stop, reason
+from leat._errors import Error, Stop, decisive, reason
 from leat._message import Message, pauses
 from leat._versions import EventStore
 
@@ -35,8 +35,9 @@ async def until_given_up(
         failure = await attempt()
         if failure is None or isinstance(failure, Stop | SystemExit | KeyboardInterrupt) or stopped.done():
             return failure
+        found = decisive(failure)
         try:
-            result = await client.report_failure(stream, point, message, f"{type(failure).__name__}: {reason(failure)}")
+            result = await client.report_failure(stream, point, message, f"{type(found).__name__}: {reason(found)}")
         except Error as error:
             if error.code == "point_moved" or (error.code == "point_taken" and "lease" in message.fields):
                 break

@@ -51,6 +51,8 @@ class History:
     """the state that the messages follow; None if there is none, or it is no longer valid"""
     basis: str | None = field(default=None, compare=False)
     """to store in a Snapshot that is derived from this history; None after from_version"""
+    state: Any = None
+    """in an update with snapshots: the state of the key after all its messages"""
 
 
 def key_of(key: object) -> str:

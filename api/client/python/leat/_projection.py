@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from leat._database import Database, Outage, settled, state_of
-from leat._errors import Error, Stop
+from leat._errors import Error, Stop, decisive
 from leat._message import Message, dumps, pauses
 from leat._offsets import Offsets, Rows
 from leat._reader import Work, log
@@ -200,7 +200,9 @@ class Projection(Subscription):
                 if inspect.isawaitable(result) != self.database.asynchronous:
                     raise Fatal(TypeError("the handler must be async if the connection is, and only then"))
                 await settled(result)
-            except Stop:
+            except BaseException as error:
+                if not isinstance(decisive(error), Stop):
+                    raise
                 self.stopping = True  # the whole batch counts as handled, so finish it before stopping
             held.rows[partition_of(message)] = message.offset, message.id
             if not self.database.in_transaction():  # the handler committed (save offsets) or rolled back (fail)

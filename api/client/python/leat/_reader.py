@@ -20,7 +20,7 @@ from typing import Any
 import aiohttp
 
 from leat._causes import handling
-from leat._errors import Error, Stop, network_errors, refusal
+from leat._errors import Error, Stop, decisive, network_errors, refusal
 from leat._message import Message, dumps, pauses
 from leat._payload import parse
 from leat._transport import Transport
@@ -340,13 +340,13 @@ class Reader(ABC):
                 if self.threads:
                     result, error = await self._in_thread(batch, argument)
                     if error is not None:
-                        return error
+                        return stop_or(error)
                 else:
                     result = self.work.handle(argument)
                 if inspect.isawaitable(result):
                     await result
         except BaseException as error:
-            return error
+            return stop_or(error)
         return None
 
     async def _in_thread(self, batch: list[Item], argument: object) -> tuple[object, BaseException | None]:
@@ -382,6 +382,12 @@ class Reader(ABC):
                 del self.behind[lane]
         self.start()
         self.changed.set()
+
+
+def stop_or(error: BaseException) -> BaseException:
+    """Returns the Stop that an exception stands for, or else the exception."""
+    found = decisive(error)
+    return found if isinstance(found, Stop) else error
 
 
 async def receive(socket: aiohttp.ClientWebSocketResponse, listed: str) -> Any:

@@ -86,7 +86,11 @@ class Client:
 
     declare = waiting(AsyncClient.declare)
     publish = waiting(AsyncClient.publish)
+    replace = waiting(AsyncClient.replace)
     cancel = waiting(AsyncClient.cancel)
+    dead_letters = waiting(AsyncClient.dead_letters)
+    recover = waiting(AsyncClient.recover)
+    purge_dead_letters = waiting(AsyncClient.purge_dead_letters)
     consume = waiting(AsyncClient.consume, reads=True)
     subscribe = waiting(AsyncClient.subscribe, reads=True)
     consume_batches = waiting(AsyncClient.consume_batches, reads=True)

@@ -17,6 +17,7 @@ from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import encode
 from leat._publisher import RETRY_FOR
+from leat._snapshots import Folding, Snapshots
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, seconds
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
@@ -144,6 +145,7 @@ class EventStore(Transport):
         key: Key,
         decide: Callable[[History], Sequence[Any] | Awaitable[Sequence[Any]]],
         *,
+        snapshots: Snapshots | None = None,
         snapshot: Snapshot | None = None,
         allow_trimmed: bool = False,
         dedup_id: Key | None = None,
@@ -154,12 +156,29 @@ class EventStore(Transport):
         Calling it again is safe after any Error that is retryable.
 
         :param decide: an async function, or a plain one, which runs in a thread. It must have no side effects.
-        :param snapshot: see load.
+        :param snapshots: gives decide the key's state in History.state. The client folds only the events after the
+            latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
+        :param snapshot: one that you keep yourself, instead of snapshots; see load.
         :param allow_trimmed: decide also if retention has removed messages. Otherwise that raises history_trimmed.
         :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
             it returns the first result, marked as duplicate, without calling decide.
         :param caused_by: see publish.
         """
+        if snapshots:
+            if snapshot or snapshots.stream == stream:
+                raise ValueError("snapshots needs a stream of its own, and cannot be given together with snapshot")
+            folding = Folding(self, snapshots, key_of(key))
+            stored = await self.update(
+                stream,
+                key,
+                lambda history: decide(folding.fold(history)),
+                snapshot=await retry_until_known(folding.load, []),
+                allow_trimmed=allow_trimmed,
+                dedup_id=dedup_id,
+                caused_by=caused_by,
+            )
+            await folding.store()
+            return stored
         backoff = pauses(0.002, 0.2)
         conflict: Error | None = None
         while True:

@@ -13,6 +13,7 @@ import inspect
 import itertools
 import json
 import os
+import selectors
 import shutil
 import subprocess
 import sys
@@ -20,28 +21,51 @@ import tempfile
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
-from typing import Any, Self, Unpack
+from typing import Any, Self, TypedDict, Unpack
 from urllib.parse import urlsplit
 
 from leat._causes import id_of
 from leat._client import AsyncClient
 from leat._errors import Error
-from leat._message import Handler, Message
+from leat._history import key_of
+from leat._message import Message
 from leat._payload import dumps, encode
 from leat._sync import Client
 from leat._tx import TxOptions
-from leat._values import Duration, Key, seconds
+from leat._values import Duration, Key, duration, seconds
 
-__all__ = ["Broker", "message"]
+__all__ = ["Broker", "Expected", "message"]
 __tracebackhide__ = True  # pytest then shows a failure at the line of the test
 
 _ADVICE = (
     "Install leat (docs/operations/install.md in its repository) into the PATH, set LEAT_PROGRAM to its path, "
     "or set LEAT_SANDBOX_URL to the URL that a running leat sandbox has printed."
 )
+
+
+class DrainOptions(TypedDict, total=False):
+    """See Broker.drain."""
+
+    point: str
+    connect: Callable[[], Any]
+    table: str
+
+
+@dataclass(frozen=True)
+class Expected:
+    """Takes the place of a payload in assert_published, to check more of a message. None is not checked."""
+
+    payload: Any
+    _: KW_ONLY
+    key: Key | None = None
+    headers: Mapping[str, Any] | None = None
+    """the message may have more"""
+    delay: Duration | None = None
+    """that the message was published with"""
 
 
 class Broker:
@@ -93,15 +117,19 @@ class Broker:
         """Publishes the message of a schedule now, and returns its id."""
         return int(self.client.call("POST", "/v1/schedules/{name}/run", name=name)["messageId"])
 
-    def drain(self, queue: str, handle: Handler) -> int:
-        """Consumes a queue until only dead letters and deliberately delayed messages are left.
+    def drain(self, queue: str, handle: Callable[..., Any], **options: Unpack[DrainOptions]) -> int:
+        """Runs a handler until a queue or a stream is finished, and returns how often it has called it.
 
-        A message that fails is retried without its backoff. Returns how often it has called the handler. An
-        AssertionError of the handler is raised again at the end, so that it fails the test.
+        A queue is finished when only dead letters and deliberately delayed messages are left. A message that fails is
+        retried without its backoff. An AssertionError of the handler is raised again at the end, to fail the test.
+
+        :param queue: the name of a queue or a stream.
+        :param options: for a stream, the replication point in point. The handler then runs as in subscribe, from the
+            earliest message, so its exception is raised. With connect, and perhaps table, it runs as in project.
         """
-        return asyncio.run(self.drain_async(queue, handle))
+        return asyncio.run(self.drain_async(queue, handle, **options))
 
-    async def drain_async(self, queue: str, handle: Handler) -> int:
+    async def drain_async(self, queue: str, handle: Callable[..., Any], **options: Unpack[DrainOptions]) -> int:
         """Does the same as drain in the running event loop, which the clients of an async handler belong to."""
         calls = 0
         failed: list[BaseException] = []
@@ -115,24 +143,31 @@ class Broker:
                     failed.append(error)
                 raise
 
-        def plain(message: Message) -> Any:
+        def plain(*arguments: Any) -> Any:
             nonlocal calls
             calls += 1
             with recording():
-                result = handle(message)
+                result = handle(*arguments)
             return finish(result) if inspect.isawaitable(result) else result
 
         async def finish(result: Awaitable[None]) -> None:
             with recording():
                 await result
 
-        async def awaiting(message: Message) -> None:
-            await plain(message)
+        async def awaiting(*arguments: Any) -> None:
+            await plain(*arguments)
 
         async with AsyncClient(self.url, name="test") as client:
             counted = awaiting if inspect.iscoroutinefunction(handle) else plain
-            consuming = asyncio.create_task(client.consume(queue, counted))
-            drained = asyncio.create_task(self._call_async("drain", channel=queue))
+            if not options:  # a prefetched message would be in flight, so an earlier one's handler could not cancel it
+                work = client.consume(queue, counted, prefetch=1)
+            elif options.keys() == {"point"}:
+                work = client.subscribe(queue, counted, point=options["point"], start="earliest")
+            else:
+                work = client.project(queue, handle=counted, **options)
+            action = "drain-point" if options else "drain"
+            consuming = asyncio.create_task(work)
+            drained = asyncio.create_task(self._call_async(action, channel=queue, point=options.get("point")))
             try:
                 done, _ = await asyncio.wait({consuming, drained}, return_when=asyncio.FIRST_COMPLETED)
             finally:
@@ -176,16 +211,20 @@ class Broker:
     def wait(self, message: int | Message) -> None:
         """Returns when the workers have finished everything that a message has set off, and skips backoffs meanwhile.
 
-        A dead letter or a stopped replication point in the flow is a failure.
+        A dead letter or a stopped replication point in the flow is a failure, and so is an exception of a worker.
         """
         try:
-            self._call("wait", messageId=id_of("wait", message))
+            self._call("wait", lambda: bool(self._failures), messageId=id_of("wait", message))
         finally:
             self._check_workers()  # report a dead worker rather than the timeout
 
-    def skip_delays(self) -> int:
-        """Makes the delayed messages of all queues due now, and returns their number."""
-        return int(self._call("skip-delays")["skipped"])
+    def skip_delays(self, by: Duration | None = None) -> int:
+        """Makes the delayed messages of all queues due, and returns their number. They come in the order of due times.
+
+        :param by: lets only this much time pass. Messages with more time left are then due that much sooner.
+        """
+        result = self._call("skip-delays") if by is None else self._call("skip-time", by=duration("by", by))
+        return int(result["skipped"])
 
     def published(self, channel: str) -> list[Message]:
         """Returns the messages that a channel has received, in order, also copies and consumed ones.
@@ -194,12 +233,21 @@ class Broker:
         """
         return [Message.of(fields) for fields in self._call("published", channel=channel)["messages"]]
 
-    def assert_published(self, channel: str, *payloads: Any) -> None:
+    def assert_published(self, channel: str, *payloads: Any, cancelled: bool = True) -> None:
         """Fails unless a channel has received exactly these payloads, in this order.
 
         A JSON object may have more fields than the expected one. Without payloads, the channel must have got nothing.
+
+        :param payloads: an Expected in the place of a payload checks more of the message.
+        :param cancelled: False leaves out the messages that were cancelled or replaced.
         """
-        self._call("assert", channel=channel, expected=[encode(payload, None, None) for payload in payloads])
+        expected = [
+            encode(e.payload, None, e.headers) | {"key": e.key and key_of(e.key), "delay": duration("delay", e.delay)}
+            for e in (payload if isinstance(payload, Expected) else Expected(payload) for payload in payloads)
+        ]
+        plain = cancelled and not any(isinstance(payload, Expected) for payload in payloads)
+        action = "assert" if plain else "assert-messages"
+        self._call(action, channel=channel, expected=expected, withoutCancelled=not cancelled)
 
     def _check_workers(self) -> None:
         if self._failures:
@@ -208,9 +256,10 @@ class Broker:
     def _command(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         return {**arguments, "timeout": seconds("timeout", self.timeout)}
 
-    def _call(self, action: str, **arguments: Any) -> Any:
+    def _call(self, action: str, give_up: Callable[[], bool] = bool, **arguments: Any) -> Any:
+        body = dumps(self._command(arguments)).encode()
         with ExitStack() as stack:
-            return json.load(_post(stack, f"{self._control}/{action}", dumps(self._command(arguments)).encode()))
+            return json.load(_post(stack, f"{self._control}/{action}", body, give_up))
 
     async def _call_async(self, action: str, **arguments: Any) -> None:
         async with AsyncClient(self._control) as sandbox:
@@ -221,6 +270,8 @@ class Broker:
 
 
 def _fails_a_test(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(_fails_a_test, error.exceptions))
     pytest = sys.modules.get("pytest")  # its fail and raises do not use AssertionError
     return isinstance(error, AssertionError) or (pytest is not None and isinstance(error, pytest.fail.Exception))
 
@@ -274,12 +325,20 @@ def _stop(process: subprocess.Popen[str]) -> None:
         process.communicate(timeout=10)
 
 
-def _post(stack: ExitStack, url: str, body: bytes) -> HTTPResponse:
-    """Calls the sandbox, and returns a successful response. The stack closes the connection."""
+def _post(stack: ExitStack, url: str, body: bytes, give_up: Callable[[], bool] = bool) -> HTTPResponse:
+    """Calls the sandbox, and returns a successful response. The stack closes the connection.
+
+    :param give_up: returns whether a worker has failed, so that the response is not worth waiting for.
+    """
     address = urlsplit(url)
     connection = stack.enter_context(closing(HTTPConnection(address.netloc)))
     try:
         connection.request("POST", address.path, body)
+        with selectors.DefaultSelector() as selector:
+            selector.register(connection.sock, selectors.EVENT_READ)
+            while not selector.select(0.02):
+                if give_up():
+                    raise AssertionError("a worker has failed")
         response = stack.enter_context(connection.getresponse())
     except OSError as error:
         raise RuntimeError(f"The sandbox at {address.netloc} cannot be reached: {error}") from None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import itertools
 import json
 import os
 import sys
@@ -56,6 +57,34 @@ ODD: list[BaseException] = [
 ]
 
 
+class Fatal(Exception):
+    pass
+
+
+def compose(shape: Any) -> Exception:
+    """Builds an error from a name, or from a list of "wrap" or "join" and further errors."""
+    match shape:
+        case ["wrap", cause]:
+            error = RuntimeError("wrapped")
+            error.__cause__ = compose(cause)
+            return error
+        case ["join", *members]:
+            return ExceptionGroup("joined", [compose(member) for member in members])
+    errors: dict[str, Exception] = {
+        "fail": NoSuchOrder("no order 7"),
+        "fatal": Fatal("no order 7"),
+        "dead": leat.Nack("no order 7", action="deadLetter"),
+        "discard": leat.Nack("no order 7", action="discard"),
+        "stop": leat.Stop(),
+        "snooze": leat.Snooze("1 hour"),
+        "overdue": leat.Snooze("-1ms"),
+    }
+    return errors[shape]
+
+
+overdue = itertools.count(1)
+
+
 def fail(message: leat.Message) -> None:
     match message.headers.get("do"):
         case "throw":
@@ -66,6 +95,8 @@ def fail(message: leat.Message) -> None:
             raise leat.Snooze(0.05)
         case "odd":
             raise ODD[message.headers["odd"] % len(ODD)]
+        case "compose" if message.headers["error"] != "overdue" or next(overdue) <= 3:
+            raise compose(message.headers["error"])
         case "crash":
             os._exit(137)
 
@@ -245,6 +276,25 @@ async def ledger() -> None:
     say("ledger", seen=[conflict, history.version, behind, duplicates, reached["next"]])
 
 
+async def replace() -> None:
+    for given in job["messages"]:
+        try:
+            stored = await call("replace", channel, int(given["value"]), key=given["key"], delay="1h")
+            say("replaced", result=stored["messageId"])
+        except leat.Error as error:
+            say("replaced", result=error.code)
+
+
+async def triage() -> None:
+    letters = await call("dead_letters", channel, key="ann")
+    recovered = (await call("recover", channel, letters[:1]))["recovered"]
+    purged = (await call("purge_dead_letters", channel, key="bob"))["purged"]
+    say("triage", seen=[len(letters), letters[0].payload, letters[0].fields["detail"], recovered, purged])
+
+
+INITIAL: list[int] = []
+
+
 async def call_key(given: dict[str, Any]) -> None:
     """See test_event_sourcing.py."""
     seen: dict[str, object] = {}
@@ -262,6 +312,21 @@ async def call_key(given: dict[str, Any]) -> None:
         if given["method"] == "append":
             versions = {"expected_version": given["expected"], "expected_versions": given.get("others")}
             stored = await call("append", channel, key, *events, **versions)
+        elif given["method"] == "fold":
+            folded = []
+
+            def fold(amounts: list[int], event: leat.Message) -> list[int]:
+                folded.append(event)
+                amounts.append(event.payload)
+                return amounts
+
+            def decide_on_state(history: leat.History) -> list[leat.EventData]:
+                seen.update(state=history.state.copy(), folded=len(folded))
+                history.state.clear()  # must not reach the snapshot
+                return events
+
+            snapshots = leat.Snapshots(channel + ".snapshots", every=given["every"], initial=INITIAL, fold=fold)
+            stored = await call("update", channel, key, decide_on_state, snapshots=snapshots)
         elif given["method"] == "update":
             snapshot = leat.Snapshot(**given["snapshot"]) if "snapshot" in given else None
             options = {"allow_trimmed": given.get("allowTrimmed", False), "dedup_id": given.get("dedupId")}
@@ -318,6 +383,10 @@ async def main() -> None:
         case "keys":
             for given in job["calls"]:
                 await call_key(given)
+        case "replace":
+            await replace()
+        case "triage":
+            await triage()
         case "ledger":
             await ledger()
         case _:

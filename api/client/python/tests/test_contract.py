@@ -1,8 +1,8 @@
 """The scenarios of docs/guides/clients.md. Each runs against all clients at the same time.
 
 Each client has a driver, which takes a job as JSON and prints what it sees as lines of JSON. A job has "do": consume,
-subscribe, publish, request or ledger. The header "do" of a message tells its handler what to do, after it has waited
-for the file in the header "until". LEAT_CLIENTS selects clients, as in LEAT_CLIENTS=go,python.
+subscribe, publish, replace, triage, request or ledger. The header "do" of a message tells its handler what to do, after
+it has waited for the file in the header "until". LEAT_CLIENTS selects clients, as in LEAT_CLIENTS=go,python.
 
 LEAT_FAULTS is a seed that puts each driver behind the proxy of network.py; make test-network sets it. That proxy cuts
 only where the contract hides a cut from the application. test_network.py has the scenarios for the other cuts.
@@ -269,6 +269,48 @@ def a_snooze_uses_no_attempt(s: Stage) -> None:
     s.gate.touch()
     assert not s.dead_letters() and worker.said("end", "id") == [first, second]
     assert set(worker.said("begin", "attempt")) == {1}
+
+
+def wrapped_and_joined_errors_keep_their_meaning(s: Stage) -> None:
+    def fate(id: int) -> tuple[str, int]:
+        message = s.api.call("GET", f"/v1/messages/{id}")
+        assert message["state"] != "dead" or "no order 7" in message["detail"]
+        return message.get("reason", message["state"]), message["attempts"]
+
+    s.declare(maxDeliveries=2, nonRetryable=["Fatal"])
+    snoozed, failed = ("delayed", 0), ("retries_exhausted", 2)
+    cases: list[tuple[Any, tuple[str, int]]] = [
+        ("overdue", ("acked", 1)),  # three times, and then the handler returns
+        (["wrap", "snooze"], snoozed),
+        (["join", ["wrap", ["join", "snooze"]]], snoozed),
+        (["join", "overdue", "snooze", "discard"], snoozed),
+        (["join", "snooze", "fail"], failed),
+        (["join", "discard", "fail"], failed),
+        (["join", "stop", "fail"], failed),
+        (["join", "discard", "discard"], ("discarded", 1)),
+        (["join", "fail", ["wrap", "dead"]], ("rejected", 1)),
+        (["join", "snooze", "fatal"], ("non_retryable", 1)),
+    ]
+    ids = [s.publish("compose", error=error)[0] for error, _ in cases]
+    worker = s.start("consume")
+    counts = {"ready": 0, "inFlight": 0, "retrying": 0, "delayed": 3}
+    eventually(lambda: counts.items() <= s.call("GET", "channels/{name}")["counts"].items())
+    assert list(map(fate, ids)) == [want for _, want in cases] and not worker.ended()
+    if s.client != "typescript":
+        s.publish("compose", error=["join", ["wrap", "stop"]])
+        assert worker.process.wait(60) == 0
+
+
+def dead_letters_are_listed_recovered_and_purged(s: Stage) -> None:
+    s.declare()
+    first, second = s.publish("", "", key="ann")
+    s.publish("", "", "", key="bob")
+    receipts = [d["receipt"] for d in s.call("POST", "queues/{name}/poll", {"max": 5})["deliveries"]]
+    s.call("POST", "queues/{name}/nack", {"receipts": receipts, "action": "deadLetter", "reason": "no stock"})
+    worker = s.start("triage", url=s.broker.url)  # these calls are not retried, so the network must not cut them
+    assert worker.says(1, "triage", "seen") == [[2, 0, "no stock", 1, 3]]
+    left = s.call("GET", "queues/{name}/messages")["messages"]
+    assert [(m["messageId"], m["state"]) for m in left] == [(first, "ready"), (second, "dead")]
 
 
 def a_failure_keeps_its_causes(s: Stage) -> None:
@@ -540,6 +582,8 @@ SCENARIOS = [
     a_stopping_worker_keeps_its_key,
     prefetched_messages_leave_a_hung_worker,
     a_snooze_uses_no_attempt,
+    wrapped_and_joined_errors_keep_their_meaning,
+    dead_letters_are_listed_recovered_and_purged,
     a_failure_keeps_its_causes,
     a_thawed_worker_begins_nothing_that_it_has_lost,
     a_shorter_lease_takes_no_message,

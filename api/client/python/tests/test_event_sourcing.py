@@ -214,6 +214,43 @@ def a_snapshot_may_cover_what_was_trimmed(s: Stage) -> None:
     assert (enough["state"], enough["events"], enough["gaps"]) == ("s", [[3, 30, None]], [])
 
 
+def an_update_keeps_its_own_snapshots(s: Stage) -> None:
+    def folds(*amounts: int, **options: object) -> list[Any]:
+        made = ({"method": "fold", "key": "ann", "every": 2, "events": [{"payload": n}]} for n in amounts)
+        return [call.get("error") or (call["state"], call["folded"]) for call in calls(s, *made, **options)]
+
+    def refuse_snapshots(request: str, forward: Forward) -> tuple[int, Any]:
+        refusal = 403, {"status": 403, "title": "Forbidden", "code": "forbidden", "detail": "no"}
+        return refusal if request.startswith("POST") and ".snapshots" in request else forward()
+
+    s.declare("stream", versioned=True)
+    assert folds(1) == ["channel_not_found"]
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    s.api.publish(s.channel + ".snapshots", "not a snapshot", key="ann")
+    assert folds(1, 2, 3, 4) == [([], 0), ([1], 1), ([1, 2], 2), ([1, 2, 3], 1)]
+    _, snapshot = s.api.load(s.channel + ".snapshots", "ann").messages
+    assert snapshot.payload == {"version": 2, "state": [1, 2], "basis": snapshot.payload["basis"]}
+    erase(s, s.api.load(s.channel, "ann").messages[0].fields)
+    with proxy(s.broker, refuse_snapshots) as url:
+        assert folds(5, url=url) == [([2, 3, 4], 3)]
+    assert folds(6, 7) == [([2, 3, 4, 5], 4), ([2, 3, 4, 5, 6], 1)]
+
+
+def a_replacement_survives_a_lost_response(s: Stage) -> None:
+    def lose_the_first_response(_: str, forward: Forward) -> tuple[int, Any] | None:
+        responses.append(forward())
+        return responses[-1] if len(responses) > 1 else None
+
+    responses: list[tuple[int, Any]] = []
+    s.declare()
+    s.publish("", key="ann")
+    messages = [{"key": key, "value": str(n)} for n, key in enumerate(["ann", "bob", "bob", ""])]
+    with proxy(s.broker, lose_the_first_response) as url:
+        ann, _, bob, keyless = s.start("replace", messages=messages, url=url).says(4, "replaced", "result")
+    waiting = [(m["messageId"], m["payload"], m["state"]) for m in s.call("GET", "queues/{name}/messages")["messages"]]
+    assert (waiting, keyless) == ([(ann, 0, "delayed"), (bob, 2, "delayed")], "invalid_field")
+
+
 SCENARIOS = [
     events_have_their_own_headers,
     a_lost_response_stores_nothing_twice,
@@ -223,6 +260,8 @@ SCENARIOS = [
     overlapping_updates_get_the_same_result,
     a_trimmed_history_is_not_decided_on,
     a_snapshot_may_cover_what_was_trimmed,
+    an_update_keeps_its_own_snapshots,
+    a_replacement_survives_a_lost_response,
 ]
 
 

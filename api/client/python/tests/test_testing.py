@@ -21,7 +21,7 @@ from conftest import Broker as OrdinaryBroker
 from psycopg.rows import dict_row
 
 import leat
-from leat.testing import Broker, message
+from leat.testing import Broker, Expected, message
 
 CONFIG = """
 channels:
@@ -110,10 +110,77 @@ def test_workers_in_the_background(kit: Broker) -> None:
     assert [result.fields["state"] for result in kit.published("results")] == ["acked"]
     with pytest.raises(AssertionError, match="not yet"):
         kit.wait(kit.publish("jobs", "bad"))
+    kit.timeout = "1h"
+    kit.client.declare("idle")
+    kit.start(lambda client: client.consume("typo", print))
+    with pytest.raises(leat.Error, match="channel_not_found"):
+        kit.wait(kit.publish("idle", 1))
     kit.start(lambda client: client.consume("typo", print))
     kit._workers[-1].join()
     with pytest.raises(leat.Error, match="channel_not_found"):
         kit.close()
+
+
+def test_skipping_some_time_and_draining_streams(kit: Broker) -> None:
+    kit.publish("jobs", "old", key="ann", delay="1d")
+    kit.client.replace("jobs", "remind", key="ann", delay="3d", headers={"n": 1})
+    assert [kit.skip_delays(by=by) for by in ("2d", "1d")] == [0, 1]
+    kit.assert_published("jobs", Expected("remind", key="ann", delay="3d", headers={"n": 1}), cancelled=False)
+    with pytest.raises(AssertionError, match="delay 48h"):
+        kit.assert_published("jobs", "old", Expected("remind", delay="2d"))
+
+    def apply(cursor: Any, sale: leat.Message) -> None:
+        cursor.execute(f"create table sold as select {sale.payload} as n")
+        raise ExceptionGroup("a stop commits the batch, also in a group", [leat.Stop()])
+
+    def connect() -> Any:
+        return psycopg.connect(kit.database_url)
+
+    kit.client.declare("sales", kind="stream")
+    kit.publish("sales", 30)
+    assert kit.drain("sales", lambda _: None, point="reader") == 1
+    assert kit.drain("sales", apply, point="projector", connect=connect) == 1
+    with connect() as db:
+        assert db.execute("table sold").fetchall() == [(30,)]
+    kit.publish("sales", 40)
+    with pytest.raises((AssertionError, psycopg.Error), match='"sold" already exists'):
+        kit.drain("sales", apply, point="projector", connect=connect)
+
+
+def test_odd_decisions_do_not_stall_a_worker(kit: Broker) -> None:
+    class Bare(leat.Nack):
+        def __init__(self) -> None:
+            pass
+
+    loop = ValueError("loop")
+    loop.__cause__ = ExceptionGroup("again", [loop, loop])
+    results: Any = (result for result in ["no exception"])
+    errors = [Bare(), loop, leat.BatchError(results)]
+
+    def fail(job: leat.Message) -> None:
+        raise errors[job.attempt - 1]
+
+    kit.publish("jobs", 1, key="ann")
+    assert kit.drain("jobs", fail) == 3
+    assert [letter.fields["errorClass"] for letter in kit.client.dead_letters("jobs", limit=5)] == ["TypeError"]
+    missing: Any = None
+    with pytest.raises(TypeError, match="key=None"):
+        kit.client.purge_dead_letters("jobs", key=missing, reason="retries_exhausted")
+    assert kit.client.recover("jobs", all=True, to="results")["recovered"] == 1
+
+
+def test_a_snapshot_needs_a_state_that_survives_json(kit: Broker) -> None:
+    def add(price: Price, event: leat.Message) -> Price:
+        return Price(price.total + event.payload)
+
+    for stream in "prices", "snapshots":
+        kit.client.declare(stream, kind="stream", policy={"versioned": True})
+    for key, decode in ("ann", None), ("bob", lambda state: Price(Decimal(state["total"]))):
+        snapshots = leat.Snapshots("snapshots", every=1, initial=Price(Decimal(1)), fold=add, decode=decode)
+        for _ in range(3):
+            kit.client.update("prices", key, lambda history: [int(history.state.total)], snapshots=snapshots)
+    kit.assert_published("prices", 1, 2, 4, 1, 2, 4)
+    kit.assert_published("snapshots", *(Expected({"state": {"total": total}}, key="bob") for total in "24"))
 
 
 def test_closing_a_client_ends_project_in_another_thread(kit: Broker) -> None:

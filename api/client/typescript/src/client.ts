@@ -4,15 +4,15 @@ import { LeatError } from './error.js'
 import { awaitFlow, complete, pageOf, type WaitForFlowOptions } from './flows.js'
 import type { Database } from './inbox.js'
 import { stringify } from './json.js'
-import { type ContentOptions, encode } from './payload.js'
+import { type ContentOptions, encode, type Received, received } from './payload.js'
 import { FailurePolicy, needs } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
-import { Publisher, randomId } from './publisher.js'
+import { Publisher, randomId, responseTimeout } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { cancelTx, publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
-import { EventStore } from './versions.js'
+import { EventStore, retryUntilKnown } from './versions.js'
 
 export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'payloadBase64' | 'routingKey' | 'headers'> {
   /** The routing key. */
@@ -26,6 +26,23 @@ export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'pa
   /** The ids of up to 100 earlier messages. Default: in a handler of consume or subscribe, its message. */
   causedBy?: number[] | null
 }
+
+/** Selects the dead letters that match all of its fields. */
+export interface DeadLetterFilter {
+  /** The routing key. */
+  key?: string
+  /** Such as rejected or retries_exhausted. */
+  reason?: Schemas['DeadLettersFilter']['reason']
+  /** The text of the last error. */
+  detail?: string
+  errorClass?: string
+  /** A time in RFC 3339, as is diedBefore. */
+  diedAfter?: string
+  diedBefore?: string
+}
+
+/** 1 to 1000 dead letters or their ids, those that match a filter, or all. */
+export type DeadLetterSelection = readonly (number | { messageId: number })[] | DeadLetterFilter | 'all'
 
 /** Calls a broker. It has nothing to close: it keeps connections only while it consumes or subscribes. */
 export class Client extends EventStore {
@@ -68,8 +85,27 @@ export class Client extends EventStore {
   }
 
   /**
+   * Cancels the waiting messages of a key and publishes a new one, atomically. With a delay, that debounces. A message that a
+   * consumer has received or prefetched is in flight, and stays. It needs the right cancel or recover besides publish.
+   *
+   * If the response is lost, it repeats the request for up to a minute. Calls that overlap are stored in any order.
+   */
+  async replace(queue: string, payload: unknown, options: PublishOptions & { key: string }): Promise<Published> {
+    const { key, dedupId, json } = this.prepare(payload, options)
+    const cancel = stringify([{ queue, routingKey: key }])
+    const body = `{"cancel":${cancel},"publish":[{"channel":${stringify(queue)},"messages":[${await json}]}]}`
+    const sending = () => ({ body, signal: AbortSignal.timeout(responseTimeout) })
+    const send = () => this.send<Schemas['TransactionResult']>('post', '/v1/transactions', {}, sending())
+    const lost: LeatError[] = []
+    const { publish } = await (dedupId ? retryUntilKnown(send, lost) : send()).catch((error) => {
+      throw lost.length > 0 ? Object.assign(error, { uncertain: true }) : error
+    })
+    return publish[0]?.messages[0] as Published
+  }
+
+  /**
    * Removes the ready and delayed messages of a routing key, and resolves to their number, which may be 0. Messages in flight
-   * and dead letters stay. To replace the messages, cancel and publish with transact.
+   * and dead letters stay. See also replace.
    */
   async cancel(queue: string, key: string): Promise<number> {
     return (await this.call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey: key } })).cancelled
@@ -84,7 +120,43 @@ export class Client extends EventStore {
     return cancelTx(tx, queue, key)
   }
 
-  private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {
+  /** Resolves to the dead letters of a queue, by ascending id: all that match, or the first limit of them. */
+  async deadLetters<T = unknown>(
+    queue: string,
+    { limit = Number.POSITIVE_INFINITY, ...filter }: DeadLetterFilter & { limit?: number } = {},
+  ): Promise<Received<Schemas['StoredMessage'], T>[]> {
+    const letters: Schemas['StoredMessage'][] = []
+    for (let cursor: string | undefined, more = true; more && letters.length < limit; more = cursor !== undefined) {
+      const query = { ...fieldsOf(filter), cursor, limit: Math.min(limit - letters.length, 1000) }
+      const path = '/v1/queues/{name}/dead-letters'
+      const page = await this.send<Schemas['DeadLetterPage']>('get', path, { path: { name: queue }, query }, { messages: true })
+      letters.push(...page.deadLetters)
+      cursor = page.nextCursor
+    }
+    return letters.map((letter) => received<T, typeof letter>(letter, this.options.bigints))
+  }
+
+  /**
+   * Returns dead letters to their queue. Only those that are named one by one pass an open circuit.
+   *
+   * @param options to is another channel, which gets them as new messages. ttl replaces their original one.
+   */
+  async recover(
+    queue: string,
+    which: DeadLetterSelection,
+    options: { to?: string; ttl?: string } = {},
+  ): Promise<Schemas['RecoverResult']> {
+    const body = { ...options, ...selectionOf(which) }
+    return this.call('post', '/v1/queues/{name}/dead-letters/recover', { path: { name: queue }, body })
+  }
+
+  /** Deletes dead letters. */
+  async purgeDeadLetters(queue: string, which: DeadLetterSelection): Promise<Schemas['PurgeDeadLettersResult']> {
+    return this.call('post', '/v1/queues/{name}/dead-letters/purge', { path: { name: queue }, body: selectionOf(which) })
+  }
+
+  /** Returns a message as the HTTP API takes it. */
+  private prepare(payload: unknown, options: PublishOptions) {
     // Accept routingKey, the HTTP API's name, as an alias of the key option. Otherwise it would be silently ignored
     // when untyped code passes it.
     const { routingKey } = options as { routingKey?: string }
@@ -93,14 +165,18 @@ export class Client extends EventStore {
     const line = (content: object) =>
       stringify({ ...others, ...content, causedBy, routingKey: key, dedupId: dedupId || undefined })
     const content = encode(payload, options)
-    const json = content instanceof Promise ? content.then(line) : line(content)
+    return { key: key ?? '', dedupId, json: content instanceof Promise ? content.then(line) : line(content) }
+  }
+
+  private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {
+    const { key, dedupId, json } = this.prepare(payload, options)
     let publisher = this.publishers.get(channel)
     if (!publisher) {
       publisher = new Publisher(this, channel)
       this.publishers.set(channel, publisher)
       void publisher.run(() => this.publishers.delete(channel))
     }
-    return publisher.publish({ json, key: key ?? '', repeatable: dedupId !== '', signal })
+    return publisher.publish({ json, key, repeatable: dedupId !== '', signal })
   }
 
   /**
@@ -268,6 +344,22 @@ export class Client extends EventStore {
       await withoutCause(() => (policy ? policy.handle(messages) : handler(messages)))
     }
   }
+}
+
+/** Refuses a field that is undefined, because leaving it out would select more dead letters than were meant. */
+function fieldsOf(filter: DeadLetterFilter): Schemas['DeadLettersFilter'] {
+  if (typeof filter !== 'object' || Object.values(filter).some((value) => value === undefined || value === null)) {
+    throw new TypeError("Select dead letters by a list, by 'all', or by a filter whose fields all have values.")
+  }
+  const { key, ...others } = filter
+  return { routingKey: key, ...others }
+}
+
+function selectionOf(which: DeadLetterSelection): Schemas['PurgeDeadLettersRequest'] {
+  if (Array.isArray(which)) {
+    return { ids: which.map((message) => message?.messageId ?? message) }
+  }
+  return which === 'all' ? { all: true } : { filter: fieldsOf(which as DeadLetterFilter) }
 }
 
 /** Returns a handler of rejections that lets one error code pass. */

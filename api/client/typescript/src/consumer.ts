@@ -1,6 +1,18 @@
+import { milliseconds } from './duration.js'
 import { type LeatError, refusal } from './error.js'
-import { accepted, ack, BatchError, Nack, release, type Settlement, Snooze, settlementOf } from './failure.js'
-import { deliveryOf, type Held, milliseconds } from './held.js'
+import {
+  accepted,
+  ack,
+  BatchError,
+  decisive,
+  failureOf,
+  Nack,
+  release,
+  type Settlement,
+  Snooze,
+  settlementOf,
+} from './failure.js'
+import { deliveryOf, type Held } from './held.js'
 import { type Received, received } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
@@ -356,20 +368,21 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   /** Returns the settlement for message number i of a handler that has thrown. */
   private outcome({ message, lost }: Held<T>, thrown: unknown, i: number): Settlement {
     try {
-      const separate = thrown instanceof BatchError && i < thrown.results.length
-      const error = separate ? thrown.results[i] : thrown
+      const batch = decisive(thrown)
+      const separate = batch instanceof BatchError && i < batch.results.length
+      const error = separate ? batch.results[i] : thrown
       if (separate && (error === undefined || error === null)) {
         return ack
       }
-      if (lost?.signal.aborted && !(error instanceof Snooze)) {
+      if (lost?.signal.aborted && !(decisive(error) instanceof Snooze)) {
         return release
       }
-      if (!(error instanceof Nack)) {
+      if (!(decisive(error) instanceof Nack)) {
         this.client.warn(`${this.name}: message ${message.messageId} was not handled:`, error)
       }
       return settlementOf(error)
     } catch (error) {
-      return settlementOf(error) // inspecting the error can throw, as for a revoked Proxy
+      return failureOf(error) // inspecting the error can throw, as for a revoked Proxy
     }
   }
 

@@ -1,5 +1,6 @@
 // The errors that a handler can throw, and how each one settles its message.
 
+import { milliseconds } from './duration.js'
 import type { Schemas } from './types.js'
 
 /**
@@ -8,7 +9,7 @@ import type { Schemas } from './types.js'
  */
 export class Nack extends Error {
   override readonly name = 'Nack'
-  readonly how: Pick<Schemas['NackFrame'], 'delay' | 'errorClass'> & { action?: Schemas['NackFrame']['action'] | 'release' }
+  readonly how: { action?: 'retry' | 'deadLetter' | 'discard' | 'release'; delay?: string; errorClass?: string }
 
   /**
    * @param reason for people. The log keeps it.
@@ -27,7 +28,7 @@ export class Nack extends Error {
  * of its key wait too.
  */
 export class Snooze extends Nack {
-  /** @param delay how long no consumer gets the message, such as 30s. */
+  /** @param delay how long no consumer gets the message, such as 30s. A negative delay is none. */
   constructor(delay: string) {
     super('snoozed', { action: 'release', delay })
   }
@@ -48,27 +49,70 @@ export type Settlement = Omit<Schemas['NackFrame'], 'type' | 'receipts'> & { typ
 export const ack: Settlement = { type: 'ack' }
 export const release: Settlement = { type: 'release' }
 
-const duration = /^(0|(\s*[\d.]+\s*(ns|us|µs|ms|s|m|h|d|w))+)$/
+/** Also recognizes an error from another realm, such as a context of node:vm, which is no instance of this realm's Error. */
+function isError(value: unknown): value is Error {
+  return value instanceof Error || Object.prototype.toString.call(value) === '[object Error]'
+}
+
+/** Returns the errors that a group has joined: those of an AggregateError, or the two of a failed `using`. */
+function membersOf(error: Error): unknown[] {
+  const { errors, error: last, suppressed } = error as Error & Record<string, unknown>
+  if (error.name === 'SuppressedError') {
+    return [suppressed, last]
+  }
+  return (error instanceof AggregateError || error.name === 'AggregateError') && Array.isArray(errors) ? errors : []
+}
+
+/** Returns the value that decides what happens to a message, by the rules in docs/guides/retries.md. */
+export function decisive(error: unknown, outer: unknown[] = []): unknown {
+  const decides = (value: unknown) => value instanceof Nack || value instanceof BatchError
+  try {
+    if (!isError(error) || decides(error) || outer.includes(error) || outer.length > 50) {
+      return error
+    }
+    const members = membersOf(error)
+    const inner = (members.length > 0 ? members : [error.cause]).map((member) => decisive(member, [...outer, error]))
+    const found = inner.reduce((a, b) => (precedes(b, a) ? b : a))
+    const anonymous = members.length > 0 && /^(Aggregate|Suppressed)Error$/.test(describe(error).errorClass ?? '')
+    return decides(found) || anonymous ? found : error
+  } catch {
+    return error // inspecting a thrown value may itself throw, as for a revoked Proxy
+  }
+}
+
+/** Orders the members of a group, so that one's discard or snooze never hides another's failure. */
+function precedes(a: unknown, b: unknown): boolean {
+  const ranks: Record<string, number> = { discard: 1, release: 2, retry: 4, deadLetter: 5 }
+  const rank = (e: unknown) => (e instanceof Nack ? (ranks[e.how.action ?? 'retry'] ?? 4) : e instanceof BatchError ? 0 : 3)
+  const delay = (e: unknown) => (e instanceof Nack && milliseconds(e.how.delay)) || 0
+  return (rank(a) - rank(b) || delay(a) - delay(b)) > 0
+}
 
 /** Returns the settlement for anything that a handler throws. */
-export function settlementOf(error: unknown): Settlement {
+export function settlementOf(thrown: unknown): Settlement {
+  const error = decisive(thrown)
   if (!(error instanceof Nack)) {
-    return { type: 'nack', ...describe(error), stack: stackOf(error) }
+    return failureOf(error, thrown)
   }
-  const { action, delay, errorClass } = error.how
-  if (action === 'release' && delay === undefined) {
-    return release
-  }
+  const { action, errorClass } = error.how
   const { reason } = describe(error)
-  if (delay !== undefined && !(typeof delay === 'string' && duration.test(delay))) {
-    // Omit the invalid delay, which would make the broker close the connection.
-    return { type: 'nack', reason: `${reason} (the delay of the Nack is not a duration such as 5s)`, errorClass: 'Nack' }
+  const time = error.how.delay === undefined ? undefined : milliseconds(error.how.delay)
+  // The broker would close the connection at a frame that it cannot decode.
+  if (!(Math.abs(time ?? 0) < 1e12) || ![undefined, 'retry', 'deadLetter', 'discard', 'release'].includes(action)) {
+    const rule = 'the action of the Nack is unknown, or its delay is not a duration such as 5s'
+    return { type: 'nack', reason: `${reason} (${rule})`, errorClass: 'Nack' }
   }
+  const delay = time === undefined ? undefined : `${time.toFixed(3)}ms`
   if (action === 'release') {
-    return { type: 'release', delay }
+    return time && time > 0 ? { type: 'release', delay } : release
   }
-  const stack = error.cause === undefined ? undefined : stackOf(error)
+  const stack = error === thrown && error.cause === undefined ? undefined : stackOf(thrown)
   return { type: 'nack', action, delay, reason, errorClass: errorClass === undefined ? undefined : storable(errorClass), stack }
+}
+
+/** Returns the settlement of an ordinary failure. It never throws. */
+export function failureOf(error: unknown, thrown = error): Settlement {
+  return { type: 'nack', ...describe(error), stack: stackOf(thrown) }
 }
 
 /** Leaves out what an older broker refuses. There, a snooze is a retry, which counts an attempt. */
@@ -86,16 +130,16 @@ const mostCauses = 20
 function stackOf(error: unknown): string | undefined {
   const parts: string[] = []
   try {
-    for (const todo = error instanceof Error ? [error as unknown] : []; todo.length > 0 && parts.length < mostCauses; ) {
+    for (const todo = isError(error) ? [error as unknown] : []; todo.length > 0 && parts.length < mostCauses; ) {
       const next = todo.shift()
-      if (!(next instanceof Error)) {
+      if (!isError(next)) {
         parts.push(describe(next).reason)
         continue
       }
       // Prepend the error message if the stack trace lacks it. Only V8 includes it.
       const stack = String(next.stack ?? '')
       parts.push(stack.includes(next.message) && stack !== '' ? stack : `${next}\n${stack}`)
-      todo.unshift(...(next instanceof AggregateError ? next.errors : []), ...(next.cause === undefined ? [] : [next.cause]))
+      todo.unshift(...membersOf(next), ...(next.cause === undefined ? [] : [next.cause]))
     }
   } catch {
     // Inspecting a thrown value may itself throw. Use the part of the stack trace collected so far.
@@ -109,7 +153,7 @@ function stackOf(error: unknown): string | undefined {
 /** Describes any value, even one that throws when it is looked at. */
 export function describe(error: unknown): { reason: string; errorClass?: string } {
   try {
-    if (error instanceof Error) {
+    if (isError(error)) {
       // Use the constructor's name unless the error or its class sets a name. Otherwise a subclass would be reported
       // under the name that it inherits from its parent.
       const named = Object.hasOwn(error, 'name') || Object.hasOwn(Object.getPrototypeOf(error), 'name')

@@ -18,9 +18,3 @@ export interface Held<T> {
 export function deliveryOf(receipt: string): string {
   return receipt.slice(0, receipt.indexOf(':'))
 }
-
-/** Reads a duration such as 1m30s. */
-export function milliseconds(duration: string): number {
-  const units: Record<string, number> = { h: 3_600_000, m: 60_000, s: 1000, ms: 1, µs: 1e-3, ns: 1e-6 }
-  return [...duration.matchAll(/([\d.]+)([a-zµ]+)/g)].reduce((sum, [, n, unit]) => sum + Number(n) * (units[unit ?? ''] ?? 0), 0)
-}

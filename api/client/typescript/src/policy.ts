@@ -1,7 +1,7 @@
 // The failure policy of a replication point, applied to a handler.
 
 import { LeatError } from './error.js'
-import { describe } from './failure.js'
+import { decisive, describe } from './failure.js'
 import { pauses, sleep } from './pauses.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
 import type { Schemas } from './types.js'
@@ -86,7 +86,7 @@ export class FailurePolicy<T> {
   }
 
   private async report(message: StreamMessage<T>, failure: unknown): Promise<Schemas['PointOutcome'] | undefined> {
-    const { reason, errorClass } = describe(failure)
+    const { reason, errorClass } = describe(decisive(failure))
     try {
       return await this.client.reportFailure(
         this.stream,

@@ -5,14 +5,25 @@ import { readFile } from 'node:fs/promises'
 import { Client, type PublishOptions } from './client.js'
 import type { Delivery } from './consumer.js'
 import { LeatError } from './error.js'
+import type { Database } from './inbox.js'
 import { parseMessages, stringify } from './json.js'
 import { type ContentOptions, encode, type Received, received } from './payload.js'
+import type { ProjectOptions } from './projection.js'
 import { borrow, type Loan } from './sandbox.js'
 import type { StreamMessage } from './subscription.js'
 import type { Schemas } from './types.js'
 
 /** Runs a function after a test: the context of node:test, or that of Vitest. */
 export type TestContext = { after(end: () => Promise<void>): void } | { onTestFinished(end: () => Promise<void>): void }
+
+/** Takes the place of a payload in assertPublished, to check more of a message. */
+export class Expected {
+  /** @param checks the key, some of the headers, and the delay that the message was published with, such as 3d. */
+  constructor(
+    readonly payload: unknown,
+    readonly checks: { key?: string; headers?: Record<string, unknown>; delay?: string },
+  ) {}
+}
 
 /** An empty broker for one test. A failed check throws an AssertionError. */
 export class TestBroker {
@@ -24,6 +35,8 @@ export class TestBroker {
   timeout = 30_000
 
   private readonly closing = new AbortController()
+  /** Aborts while there are failures. */
+  private failed = new AbortController()
   private readonly workers: Promise<unknown>[] = []
   private readonly failures: unknown[] = []
 
@@ -76,14 +89,28 @@ export class TestBroker {
    * Consumes a queue until only dead letters and deliberately delayed messages are left. A message that fails is retried without
    * its backoff. Resolves to how often it has called the handler, or rejects with its first failed assertion.
    */
-  async drain<T = unknown>(queue: string, handler: (message: Delivery<T>, signal: AbortSignal) => unknown): Promise<number> {
+  drain<T = unknown>(queue: string, handler: (message: Delivery<T>, signal: AbortSignal) => unknown): Promise<number>
+  /** Runs a handler as subscribe does, from the earliest message, until the replication point has caught up. Rejects with its error. */
+  drain<T = unknown>(stream: string, handler: (message: StreamMessage<T>) => unknown, options: { point: string }): Promise<number>
+  /** Runs a projector as project does, until its point has caught up or has stopped. The point's backoff is short meanwhile. */
+  drain<T = unknown>(
+    stream: string,
+    handler: (tx: Database, message: StreamMessage<T>) => unknown,
+    options: { point: string } & Omit<ProjectOptions, 'signal'>,
+  ): Promise<number>
+  async drain(
+    channel: string,
+    handler: (...given: never[]) => unknown,
+    options?: { point: string } & Partial<ProjectOptions>,
+  ): Promise<number> {
     let calls = 0
     const stop = new AbortController()
+    const { signal } = stop
     let failed: unknown
-    const counted: typeof handler = async (message, signal) => {
+    const counted = async (...given: unknown[]) => {
       calls++
       try {
-        return await handler(message, signal)
+        return await handler(...(given as never[]))
       } catch (error) {
         const { name, matcherResult } = Object(error) // failed assertions are marked by name in Node.js and Vitest, by matcherResult in Jest
         if (name === 'AssertionError' || matcherResult) {
@@ -92,10 +119,17 @@ export class TestBroker {
         throw error
       }
     }
-    const both = [
-      this.client.consume(queue, counted, { signal: stop.signal }),
-      this.call('drain', { channel: queue }, stop.signal),
-    ]
+    const work = () => {
+      if (!options) {
+        // A prefetched message would be in flight, so the handler of an earlier one could not cancel it.
+        return this.client.consume(channel, counted, { signal, prefetch: 1 })
+      }
+      const { point, pool, ...others } = options
+      return pool
+        ? this.client.project(channel, point, counted, { ...others, pool, signal })
+        : this.client.subscribe(channel, counted, { point, from: 'earliest', signal })
+    }
+    const both = [work(), this.call(options ? 'drain-point' : 'drain', { channel, point: options?.point }, signal)]
     try {
       await Promise.race(both)
     } finally {
@@ -108,25 +142,37 @@ export class TestBroker {
     return calls
   }
 
-  /** Runs a worker in the background. It has to end when the signal aborts, at the end of the test. */
+  /**
+   * Runs a worker in the background, as in `start((signal) => client.consume('jobs', handle, { signal }))`.
+   *
+   * @param worker has to end when the signal aborts, at the end of the test.
+   */
   start(worker: (signal: AbortSignal) => Promise<unknown>): void {
     const { signal } = this.closing
     // A rejection caused by the abort signal is not a failure: that is how fetch, timers and event waits normally stop.
     const stopped = (error?: Error) => signal.aborted && (error === signal.reason || error?.cause === signal.reason)
-    this.workers.push(worker(signal).catch((error) => stopped(error) || this.failures.push(error)))
+    const fail = (error: unknown) => {
+      this.failures.push(error)
+      this.failed.abort()
+    }
+    this.workers.push(worker(signal).catch((error) => stopped(error) || fail(error)))
   }
 
   /**
    * Resolves when the workers have finished everything that a message has set off, and skips backoffs meanwhile. A dead letter
-   * or a stopped replication point in the flow is a failure.
+   * or a stopped replication point in the flow is a failure, and so is an error of a worker.
    */
   async wait(messageId: number): Promise<void> {
-    await this.call('wait', { messageId }).finally(() => this.checkWorkers()) // report a dead worker, not the timeout
+    await this.call('wait', { messageId }, this.failed.signal).finally(() => this.checkWorkers()) // report a dead worker, not the timeout
   }
 
-  /** Makes the delayed messages of all queues due now, and resolves to their number. */
-  async skipDelays(): Promise<number> {
-    return (await this.call('skip-delays', {})).skipped
+  /**
+   * Makes the delayed messages of all queues due, and resolves to their number. They come in the order of their times.
+   *
+   * @param by lets only this much time pass, such as 5d. Messages with more time left are then due that much sooner.
+   */
+  async skipDelays(by?: string): Promise<number> {
+    return (await this.call(by === undefined ? 'skip-delays' : 'skip-time', { by })).skipped
   }
 
   /** Resolves to the messages that a channel has received, in order and with their current states, also copies. */
@@ -138,12 +184,29 @@ export class TestBroker {
   /**
    * Fails unless a channel has received exactly these payloads, in this order. A JSON object may have more fields than the
    * expected one. Without payloads, the channel must have received nothing.
+   *
+   * @param payloads an Expected in the place of a payload checks more of the message.
    */
-  async assertPublished(channel: string, ...payloads: unknown[]): Promise<void> {
-    await this.call('assert', { channel, expected: await Promise.all(payloads.map((payload) => encode(payload, {}))) })
+  assertPublished(channel: string, ...payloads: unknown[]): Promise<void> {
+    return this.assert(channel, payloads, false)
+  }
+
+  /** Does the same as assertPublished, without the messages that were cancelled or replaced. */
+  assertUncancelled(channel: string, ...payloads: unknown[]): Promise<void> {
+    return this.assert(channel, payloads, true)
+  }
+
+  private async assert(channel: string, payloads: unknown[], withoutCancelled: boolean): Promise<void> {
+    const all = payloads.map((payload) => (payload instanceof Expected ? payload : new Expected(payload, {})))
+    const expected = await Promise.all(all.map(async ({ payload, checks }) => ({ ...(await encode(payload, {})), ...checks })))
+    const plain = !withoutCancelled && !payloads.some((payload) => payload instanceof Expected)
+    await this.call(plain ? 'assert' : 'assert-messages', { channel, expected, withoutCancelled })
   }
 
   private checkWorkers(): void {
+    if (this.failures.length === 1) {
+      this.failed = new AbortController()
+    }
     if (this.failures.length > 0) {
       throw this.failures.shift()
     }

@@ -1,10 +1,12 @@
 import { type CauseOptions, causesOf } from './causes.js'
+import { milliseconds } from './duration.js'
 import { LeatError } from './error.js'
 import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, encode } from './payload.js'
 import { randomId, responseTimeout, retryFor } from './publisher.js'
+import { Folding, type Snapshots } from './snapshots.js'
 import { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
@@ -40,14 +42,14 @@ export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapsh
   dedupId?: string
 }
 
-type Decide<T, S> = (history: HistoryAfter<T, S>) => (T | EventData<T>)[] | Promise<(T | EventData<T>)[]>
+type Decide<T, S, More = unknown> = (history: HistoryAfter<T, S> & More) => (T | EventData<T>)[] | Promise<(T | EventData<T>)[]>
 
 /**
  * Makes an idempotent call. Once its outcome is unknown, it repeats the call until that succeeds or fails for good.
  *
  * @param lost gets the errors of the attempts with an unknown outcome.
  */
-async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError[] = [], signal?: AbortSignal): Promise<T> {
+export async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError[] = [], signal?: AbortSignal): Promise<T> {
   const until = performance.now() + retryFor
   for (const pause = pauses(); ; ) {
     try {
@@ -62,12 +64,6 @@ async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError[] = []
       await sleep(Math.max(pause(), error.retryAfter), signal)
     }
   }
-}
-
-/** Reads a duration as the broker writes it, such as 10m0s. */
-function milliseconds(duration: string): number {
-  const units: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000 }
-  return [...duration.matchAll(/([\d.]+)(ms|s|m|h)/g)].reduce((sum, [, n, unit = '']) => sum + Number(n) * (units[unit] ?? 0), 0)
 }
 
 /** Versioned streams, transactions and read models. */
@@ -146,6 +142,16 @@ export class EventStore extends Transport {
    * effects. Calling it again is safe after any error that is retryable.
    */
   update<T = unknown>(stream: string, key: string, decide: (history: History<T>) => T[] | Promise<T[]>): Promise<Published[]>
+  /**
+   * Does the same, and gives decide the state of the key. It folds only the events after the latest snapshot, and stores new
+   * snapshots. If it cannot, it warns, and the update still succeeds.
+   */
+  update<T = unknown, S = unknown>(
+    stream: string,
+    key: string,
+    decide: Decide<T, S, { state: S }>,
+    options: Omit<UpdateOptions<S>, 'snapshot'> & { snapshots: Snapshots<T, S> },
+  ): Promise<Published[]>
   /** Does the same with options, or with events that have their own headers. */
   update<T = unknown, S = unknown>(
     stream: string,
@@ -156,8 +162,30 @@ export class EventStore extends Transport {
   async update<T, S>(
     stream: string,
     key: string,
+    decide: Decide<T, S, { state: S }>,
+    { snapshots, ...options }: UpdateOptions<S> & { snapshots?: Snapshots<T, S> } = {},
+  ): Promise<Published[]> {
+    if (!snapshots) {
+      return this.decideAndAppend(stream, key, decide as Decide<T, S>, options)
+    }
+    if (options.snapshot || snapshots.stream === stream) {
+      throw new TypeError('snapshots needs a stream of its own, and cannot be given together with snapshot.')
+    }
+    checkKey(key)
+    const folding = new Folding(this, snapshots, key)
+    const snapshot = await retryUntilKnown(() => folding.load())
+    const withState: Decide<T, S> = (history) => decide({ ...history, state: folding.fold(history) })
+    const stored = await this.decideAndAppend(stream, key, withState, { ...options, snapshot })
+    await folding.store()
+    return stored
+  }
+
+  /** @internal */
+  private async decideAndAppend<T, S>(
+    stream: string,
+    key: string,
     decide: Decide<T, S>,
-    { snapshot, allowTrimmed, dedupId, causedBy }: UpdateOptions<S> = {},
+    { snapshot, allowTrimmed, dedupId, causedBy }: UpdateOptions<S>,
   ): Promise<Published[]> {
     const pause = pauses()
     for (let conflict: LeatError | undefined; ; ) {

@@ -3,6 +3,7 @@
 import { existsSync, writeSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { runInNewContext } from 'node:vm'
 import {
   BatchError,
   Client,
@@ -26,7 +27,7 @@ interface Given {
 }
 
 interface Job {
-  do: 'consume' | 'subscribe' | 'publish' | 'request' | 'ledger' | 'keys' | 'project'
+  do: 'consume' | 'subscribe' | 'publish' | 'request' | 'ledger' | 'keys' | 'project' | 'replace' | 'triage'
   url: string
   database: string
   channel: string
@@ -55,6 +56,8 @@ function say(event: string, more: object): void {
 
 class NoSuchOrder extends Error {}
 
+let overdue = 0
+
 const revoked = Proxy.revocable({}, {})
 revoked.revoke()
 const odd: unknown[] = [
@@ -62,11 +65,29 @@ const odd: unknown[] = [
   Object.create(null),
   revoked.proxy,
   Object.assign(new Error(), { message: Symbol('\ud800\0') }),
-  new Nack('soon', { delay: 'soon' }),
+  new Nack('soon', { delay: '1.2.3s' }),
   new Snooze('100000h'),
-  new Nack('later', { action: 'later' as 'retry' }),
+  new Nack('later', { action: 7 as unknown as 'retry' }),
   new Nack('now', { action: 'deadLetter', delay: '1s' }),
 ]
+
+/** Builds an error from a name, or from a list of wrap or join and further errors. Only a Nack is of this realm. */
+function compose(shape: unknown): unknown {
+  if (Array.isArray(shape)) {
+    const members = shape.slice(1).map(compose)
+    const source = shape[0] === 'wrap' ? `new Error('wrapped', { cause: members[0] })` : 'new AggregateError(members)'
+    return runInNewContext(source, { members })
+  }
+  const errors: Record<string, () => unknown> = {
+    fail: () => runInNewContext(`new Error('no order 7')`),
+    fatal: () => runInNewContext(`new (class Fatal extends Error {})('no order 7')`),
+    dead: () => new Nack('no order 7', { action: 'deadLetter' }),
+    discard: () => new Nack('no order 7', { action: 'discard' }),
+    snooze: () => new Snooze('1 hour'),
+    overdue: () => new Snooze('-1ms'),
+  }
+  return (errors[String(shape)] ?? errors.discard)?.() // this client has no error that stops
+}
 
 async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Promise<void> {
   const { messageId: id, key, headers, payload } = message
@@ -80,6 +101,7 @@ async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Pr
     nested: () => Promise.reject(new NoSuchOrder('no order 7', { cause: new Error(`${'ü'.repeat(9000)}the first cause`) })),
     snooze: () => existsSync(String(headers.gate)) || Promise.reject(new Snooze('50ms')),
     odd: () => Promise.reject(odd[Number(headers.odd) % odd.length]),
+    compose: () => (headers.error === 'overdue' && ++overdue > 3) || Promise.reject(compose(headers.error)),
     crash: () => process.kill(process.pid, 'SIGKILL'),
     slow: () => sleep(300),
     hang: () => sleep(3_600_000, undefined, { signal: lost }).finally(() => say('cancelled', { id })),
@@ -217,7 +239,23 @@ async function project(): Promise<void> {
   await pool.end()
 }
 
+async function replace(): Promise<void> {
+  for (const { key = '', value } of job.messages) {
+    const { messageId, code } = await client.replace(channel, Number(value), { key, delay: '1h' }).catch((error) => error)
+    say('replaced', { result: messageId ?? code })
+  }
+}
+
+async function triage(): Promise<void> {
+  const letters = await client.deadLetters(channel, { key: 'ann' })
+  const { recovered } = await client.recover(channel, letters.slice(0, 1))
+  const { purged } = await client.purgeDeadLetters(channel, { key: 'bob' })
+  say('triage', { seen: [letters.length, letters[0]?.payload, letters[0]?.detail, recovered, purged] })
+}
+
 const jobs = {
+  replace,
+  triage,
   project,
   consume,
   subscribe,

@@ -3,7 +3,7 @@
 import { type Client, EventData, type HistoryAfter, type LeatError, type Snapshot } from '../index.js'
 
 export interface KeyCall {
-  method: 'append' | 'update' | 'load'
+  method: 'append' | 'update' | 'load' | 'fold'
   key: string
   events?: { payload: unknown; headers?: Record<string, unknown> }[]
   expected: number
@@ -12,7 +12,10 @@ export interface KeyCall {
   snapshot?: Snapshot
   allowTrimmed?: boolean
   dedupId?: string
+  every?: number
 }
+
+const initial: unknown[] = []
 
 export async function callKey(client: Client, stream: string, call: KeyCall): Promise<object> {
   const { key, snapshot, allowTrimmed, dedupId } = call
@@ -26,6 +29,20 @@ export async function callKey(client: Client, stream: string, call: KeyCall): Pr
   const methods = {
     append: () => client.append(stream, key, events, { expectedVersion: call.expected, expectedVersions: call.others }),
     update: () => client.update(stream, key, decide, { snapshot, allowTrimmed, dedupId }),
+    fold: () => {
+      let folded = 0
+      const fold = (amounts: unknown[], { payload }: { payload: unknown }) => {
+        folded++
+        amounts.push(payload)
+        return amounts
+      }
+      const snapshots = { stream: `${stream}.snapshots`, every: call.every, initial, fold }
+      const decide = ({ state }: { state: unknown[] }) => {
+        seen = { state: state.splice(0), folded } // the change must not reach the snapshot
+        return events
+      }
+      return client.update(stream, key, decide, { snapshots })
+    },
     load: async () => {
       decide(await client.load(stream, key, { fromVersion: call.from }))
       return []

@@ -6,8 +6,8 @@ import { join } from 'node:path'
 import { type TestContext, test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
-import type { Delivery, PublishOptions } from '../index.js'
-import { message, TestBroker } from '../testing.js'
+import type { Database, Delivery, PublishOptions, StreamMessage } from '../index.js'
+import { Expected, message, TestBroker } from '../testing.js'
 import { broker as ordinary, quiet, root } from './broker.js'
 
 async function kit(t: TestContext): Promise<TestBroker> {
@@ -43,6 +43,10 @@ test('the kit drains, skips, waits and asserts', async (t) => {
   broker.start((signal) => client.consume('jobs', ({ attempt }) => assert.equal(attempt, 2), { signal }))
   await broker.wait(await broker.publish('jobs', 3))
   assert.equal((await broker.published('jobs')).at(-1)?.state, 'acked')
+  broker.timeout = 3_600_000
+  broker.start(() => Promise.reject(new Error('died')))
+  await assert.rejects(broker.wait(await broker.publish('results', 1)), /died/)
+  await broker.wait(await broker.publish('jobs', 3))
   broker.start(() => Promise.reject(new Error('crashed')))
   broker.start((signal) => sleep(3_600_000, null, { signal }))
   await assert.rejects(broker.close(), /crashed/)
@@ -51,6 +55,43 @@ test('the kit drains, skips, waits and asserts', async (t) => {
   broker.timeout = 1
   broker.start(() => new Promise(() => {}))
   await assert.rejects(broker.close(), /does not stop/)
+})
+
+test('the kit skips some time, checks details, and drains streams', async (t) => {
+  const broker = await kit(t)
+  await broker.publish('jobs', 'old', { key: 'ann', delay: '1d' })
+  await broker.client.replace('jobs', 'remind', { key: 'ann', delay: '3d', headers: { n: 1 } })
+  assert.deepEqual([await broker.skipDelays('2d'), await broker.skipDelays('1d')], [0, 1])
+  await broker.assertUncancelled('jobs', new Expected('remind', { key: 'ann', delay: '3d', headers: { n: 1 } }))
+  await assert.rejects(broker.assertPublished('jobs', 'old', new Expected('remind', { key: 'bob' })), /key "bob"/)
+
+  await broker.client.declare('sales', { kind: 'stream' })
+  await broker.publish('sales', 30)
+  assert.equal(await broker.drain('sales', () => {}, { point: 'reader' }), 1)
+  const pool = new pg.Pool({ connectionString: broker.databaseUrl })
+  try {
+    const apply = (tx: Database, { payload }: StreamMessage) => tx.query(`create table sold as select ${payload} as n`)
+    assert.equal(await broker.drain('sales', apply, { point: 'projector', pool }), 1)
+    assert.deepEqual((await pool.query('table sold')).rows, [{ n: 30 }])
+  } finally {
+    await pool.end()
+  }
+})
+
+test('a state that JSON would change gets no snapshot, and a filter has no gaps', async (t) => {
+  const broker = await kit(t)
+  const client = quiet(broker.url)
+  for (const name of ['visits', 'visits.snapshots']) {
+    await client.declare(name, { kind: 'stream', policy: { versioned: true } })
+  }
+  const snapshots = { stream: 'visits.snapshots', every: 1, initial: { at: new Date(0) }, fold: () => ({ at: new Date(1) }) }
+  for (const _ of [1, 2, 3]) {
+    await client.update('visits', 'ann', ({ state }) => [state.at.getTime()], { snapshots, allowTrimmed: false })
+  }
+  await broker.assertPublished('visits', 0, 1, 1)
+  await broker.assertPublished('visits.snapshots')
+  await assert.rejects(client.purgeDeadLetters('jobs', { key: undefined, reason: 'rejected' }), TypeError)
+  await assert.rejects(client.purgeDeadLetters('jobs', {}), { status: 422 })
 })
 
 test('publishTx stores the same message as publish, or none', async (t) => {

@@ -1,0 +1,92 @@
+"""Snapshots that update loads and stores by itself."""
+
+from __future__ import annotations
+
+import copy
+import json
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, replace
+from typing import Any
+
+from leat._errors import Error
+from leat._history import History, Snapshot
+from leat._message import Message
+from leat._payload import dumps
+from leat._transport import Transport
+
+log = logging.getLogger("leat")
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshots:
+    """How update derives the state of a key from its events, and where it keeps snapshots of that state."""
+
+    stream: str
+    """a versioned stream for the snapshots. Use a new one when the fold or the form of the state changes"""
+    _: KW_ONLY
+    fold: Callable[[Any, Message], Any]
+    """returns the state after an event. It may change the state that it gets"""
+    initial: Any = None
+    """the state before the first event"""
+    every: int = 100
+    """the number of events after which a new snapshot is stored"""
+    decode: Callable[[Any], Any] | None = None
+    """rebuilds a state from its JSON, if it is more than dicts, lists, strings and numbers"""
+
+    def __post_init__(self) -> None:
+        if self.every < 1:
+            raise ValueError("every must be at least 1")
+
+
+class Folding:
+    """The snapshots of one update."""
+
+    def __init__(self, client: Transport, snapshots: Snapshots, key: str) -> None:
+        self.client, self.snapshots, self.key = client, snapshots, key
+        self.version = 0
+        """of the key in the stream of snapshots"""
+        self.fresh: object = None
+        """the payload of a new snapshot"""
+
+    async def load(self) -> Snapshot | None:
+        """Returns the latest snapshot, unless it cannot be decoded."""
+        query = {"name": self.snapshots.stream, "routingKey": self.key, "backwards": True, "limit": 1}
+        page = await self.client.call("GET", "/v1/streams/{name}/keys/-", **query)
+        self.version = page["version"]
+        with suppress(LookupError, TypeError, ValueError):
+            stored = page["messages"][0]["payload"]
+            return Snapshot(int(stored["version"]), self._decode(stored["state"]), stored.get("basis"))
+        return None
+
+    def fold(self, history: History) -> History:
+        """Adds the state to a history. It encodes a new snapshot now, before decide can change the state."""
+        state = copy.deepcopy(history.snapshot.state if history.snapshot else self.snapshots.initial)
+        for event in history.messages:
+            state = self.snapshots.fold(state, event)
+        # A snapshot of a trimmed history would hide the gap from later updates.
+        if len(history.messages) >= self.snapshots.every and all(gap["cause"] != "retention" for gap in history.gaps):
+            try:
+                text = dumps(Snapshot(history.version, state, history.basis)).encode()
+                if self._decode(json.loads(text)["state"]) != state:
+                    raise ValueError("the state is not the same after encoding it as JSON: pass decode to Snapshots")
+                self.fresh = json.loads(text)
+            except Exception as error:
+                log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)
+        return replace(history, state=state)
+
+    async def store(self) -> None:
+        """Stores the new snapshot, if there is one. A failure only makes the next update load more events."""
+        if self.fresh is None:
+            return
+        message = {"routingKey": self.key, "payload": self.fresh, "expectedVersion": self.version}
+        body = dumps({"messages": [message]}).encode()
+        try:
+            await self.client._send("POST", "/v1/channels/{name}/messages", {"name": self.snapshots.stream}, body, 45)
+        except Error as error:
+            if error.code != "version_conflict":  # after a conflict, a concurrent update has stored one
+                log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)
+
+    def _decode(self, state: Any) -> Any:
+        return self.snapshots.decode(state) if self.snapshots.decode else state

@@ -1,0 +1,108 @@
+package client
+
+import (
+	"fmt"
+	"reflect"
+	"time"
+)
+
+// verdictKind says what happens to a handler's message. Among joined errors the highest kind wins, so that one error's ack,
+// discard or snooze never hides another's failure.
+type verdictKind int
+
+const (
+	verdictAck verdictKind = iota
+	verdictStop
+	verdictBatch
+	verdictDiscard
+	verdictRelease
+	verdictFailure // an ordinary error
+	verdictRetry
+	verdictDeadLetter
+)
+
+// verdict is the meaning of a handler's result, by the rules of "Wrapped and joined errors" in docs/guides/retries.md.
+type verdict struct {
+	kind  verdictKind
+	nack  *NackError
+	delay time.Duration // of a release
+	each  BatchError
+}
+
+// maxWrapped limits the number of errors that verdictOf visits, because an error may wrap itself.
+const maxWrapped = 1 << 16
+
+// severalWrapped is the type of an error from fmt.Errorf with several %w. That is one error with an explanation, not a group.
+var severalWrapped = reflect.TypeOf(fmt.Errorf("%w%w", errExited, errExited))
+
+// verdictOf panics if the error's methods do, or if it wraps itself. safely turns such an error into an ordinary one.
+func verdictOf(err error) verdict {
+	if err == nil {
+		return verdict{}
+	}
+	return judge(err, new(maxWrapped))
+}
+
+func stops(err error) bool { return verdictOf(err).kind == verdictStop }
+
+func judge(err error, budget *int) verdict {
+	if *budget--; *budget < 0 {
+		panic("the handler's error wraps itself")
+	}
+	own := ownVerdict(err)
+	if onlyClass := own.nack != nil && own.nack.Action == "" && own.nack.Delay == nil; own.kind != verdictFailure && !onlyClass {
+		return own
+	}
+	var inner verdict
+	for _, cause := range causesOf(err) {
+		if cause == nil {
+			continue
+		}
+		v := judge(cause, budget)
+		if v.kind == verdictFailure && reflect.TypeOf(err) == severalWrapped {
+			continue
+		}
+		if v.kind > inner.kind || v.kind == inner.kind && v.delay > inner.delay {
+			inner = v
+		}
+	}
+	if inner.kind == verdictAck || own.nack != nil && inner.kind != verdictStop && inner.kind != verdictRelease {
+		return own
+	}
+	return inner
+}
+
+// ownVerdict returns what an error means without those that it wraps.
+//
+//nolint:errorlint // judge unwraps
+func ownVerdict(err error) verdict {
+	switch e := err.(type) {
+	case snoozeError:
+		return verdict{kind: verdictRelease, delay: time.Duration(e)}
+	case BatchError:
+		return verdict{kind: verdictBatch, each: e}
+	}
+	_, group := err.(interface{ Unwrap() []error }) // its Is and As would answer for any one member
+	is := func(target error) bool {
+		custom, ok := err.(interface{ Is(error) bool })
+		return err == target || ok && !group && custom.Is(target)
+	}
+	nack, decided := err.(*NackError)
+	if custom, ok := err.(interface{ As(any) bool }); ok && !group {
+		decided = custom.As(&nack)
+	}
+	switch {
+	case is(ErrStop):
+		return verdict{kind: verdictStop}
+	case is(ErrRelease):
+		return verdict{kind: verdictRelease}
+	case !decided:
+		return verdict{kind: verdictFailure}
+	case nack.Action == "discard":
+		return verdict{kind: verdictDiscard, nack: nack}
+	case nack.Action == "deadLetter":
+		return verdict{kind: verdictDeadLetter, nack: nack}
+	default:
+		return verdict{kind: verdictRetry, nack: nack}
+	}
+}
