@@ -36,6 +36,8 @@ type ChainPage struct {
 
 	ErasedEvents int64             `json:"erasedEvents,omitempty" doc:"number of events whose fields an erasure has rewritten"`
 	Erasures     []domain.Position `json:"erasures,omitempty" nullable:"false" doc:"the message.erased events of this part, and those that account for its rewritten fields"`
+
+	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log that begin in this part"`
 }
 
 // ChainFault is a range of the log that no longer matches its seal (recorded digest).
@@ -55,6 +57,7 @@ func ChainPageOf(p domain.ChainPage) ChainPage {
 		Seals: p.Seals, Events: p.Events, Bytes: p.Bytes, From: p.Begin.To + 1, To: p.End.To, Digest: p.End.Digest.String(),
 		Previous: p.Begin.Digest.String(), Seal: p.End.Seal,
 		Faults: make([]ChainFault, len(p.Faults)), Met: p.Met, SettledPosition: p.Settled, ErasedEvents: p.Erased, Erasures: p.Erasures,
+		Missing: p.Missing,
 	}
 	for i, f := range p.Faults {
 		page.Faults[i] = ChainFault{

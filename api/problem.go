@@ -99,6 +99,7 @@ var statuses = map[domain.Code]CodeStatus{
 	domain.SequenceConflict:    {http.StatusConflict, "The producer's request is out of sequence"},
 	domain.VersionConflict:     {http.StatusConflict, "The routing key is not at the expected version"},
 	domain.EventsGone:          {http.StatusGone, "The log no longer has these events"},
+	domain.ArchiveDamaged:      {http.StatusConflict, "A file of the archive is missing or damaged"},
 	domain.PositionAhead:       {http.StatusConflict, "The log has not reached this position"},
 	domain.PointNotFound:       {http.StatusNotFound, "There is no such replication point"},
 	domain.ProjectionNotFound:  {http.StatusNotFound, "There is no such projection"},

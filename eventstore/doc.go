@@ -64,7 +64,7 @@
 // replication points and circuits at its position. A point-in-time query about an earlier moment may find messages
 // whose first events are gone.
 //
-// A partition that was dropped by hand leaves positions that no partition covers (leat.log_gaps). Store.Maintain logs an
+// A partition that was dropped by hand, or a restore without a damaged file, leaves positions that no partition covers (leat.log_gaps). Store.Maintain logs an
 // error, queries refuse to read there, and TrimGaps makes streams begin after the gap. The partition for new events is
 // made again (TestGapInLog, TestGapInStream, TestGapWhereItIsWritten). If the last partition was dropped, only the chain
 // of seals shows it.

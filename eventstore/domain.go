@@ -74,6 +74,7 @@ const (
 	SequenceConflict    = domain.SequenceConflict
 	VersionConflict     = domain.VersionConflict
 	EventsGone          = domain.EventsGone
+	ArchiveDamaged      = domain.ArchiveDamaged
 	PositionAhead       = domain.PositionAhead
 	PointNotFound       = domain.PointNotFound
 	PointConflict       = domain.PointConflict

@@ -5,6 +5,9 @@ import (
 	"fmt"
 )
 
+const gapsWithinSQL = `-- eventstore.gapsWithin
+select jsonb_agg(jsonb_build_array(g.low, g.high) order by g.low) from leat.log_gaps g where g.low > $1 and g.low <= $2`
+
 const trimGapsSQL = `-- eventstore.trimGaps
 select leat_core.trim_gaps()`
 
@@ -16,7 +19,7 @@ func (s *Store) TrimGaps(ctx context.Context) error {
 		return fmt.Errorf("look for gaps of the log: %w", FromPg(err))
 	}
 	if before := s.gaps.Swap(&gaps); gaps != "" && (before == nil || *before != gaps) {
-		s.logger().Error("positions are missing from the log, though retention has not dropped them: their partitions were dropped or detached by hand",
+		s.logger().Error("positions are missing from the log, though retention has not dropped them: their partitions were dropped or detached by hand, or a restore has skipped them",
 			"positions", gaps)
 	}
 	return nil

@@ -62,7 +62,10 @@ func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Diges
 		if page.Settled, err = settledPosition(ctx, tx); err != nil {
 			return err
 		}
-		return (*chainCheck)(&page).verifyPage(ctx, tx, expect)
+		if err := (*chainCheck)(&page).verifyPage(ctx, tx, expect); err != nil || page.Seals == 0 {
+			return err
+		}
+		return tx.QueryRow(ctx, gapsWithinSQL, page.Begin.To, page.End.To).Scan(&page.Missing)
 	})
 	if err != nil {
 		return page, fmt.Errorf("verify the chain of the log: %w", FromPg(err))

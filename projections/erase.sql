@@ -1,12 +1,12 @@
 -- Removes messages from their queues, because the payloads of their origins are being erased, and
 -- returns the number of these messages. This includes copies, dead letters and messages in flight.
 -- A consumer that still has such a message gets lease_lost or already_settled for it. Each queue
--- gets a message.purged event with the reason erased.
+-- gets a message.purged event with the reason. A restore gives the reason lost if it lacks the origins.
 --
 -- The caller holds the lock erase, so no republish makes more copies. If another transaction moves
 -- a message of these origins meanwhile, the function raises lock_not_available, and the caller
 -- tries again.
-create function leat_core.purge_erased(origins bigint[], actor text) returns bigint
+create function leat_core.purge_erased(origins bigint[], actor text, reason text default 'erased') returns bigint
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 #variable_conflict use_column
 declare
@@ -51,7 +51,7 @@ begin
             select range_agg(int8range(i.id, i.id, '[]'))
             from leat.queue_runs r
             cross join lateral unnest(r.ids, r.origins) i (id, origin)
-            where r.ctid = any (part.runs) and wanted @> coalesce(i.origin, i.id))), data => '{"reason": "erased"}') m;
+            where r.ctid = any (part.runs) and wanted @> coalesce(i.origin, i.id))), data => jsonb_build_object('reason', purge_erased.reason)) m;
         purged := purged + moved.size;
         queues := queues || part.channel_id;
     end loop;

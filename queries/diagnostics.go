@@ -87,7 +87,7 @@ cross join (select coalesce(max(p.high), 0) as high from leat.partitions p) p
 where p.high < s.last_value + 1000000
 union all
 select 'partitions',
-       format('positions %s to %s of the log are missing, because their partition was detached or dropped by hand', g.low, g.high),
+       format('positions %s to %s of the log are missing, because their partition was detached or dropped by hand, or a restore has skipped their damaged file', g.low, g.high),
        format('alter table leat.events attach partition leat.events_%s for values from (%s) to (%s) -- or restore a backup if it was dropped', g.low, g.low, g.high + 1)
 from leat.log_gaps g`
 

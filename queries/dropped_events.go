@@ -12,8 +12,16 @@ import (
 const logBeginSQL = `-- queries.logBegin
 select coalesce((select b.first_position from leat.log_begin b), 1)`
 
-// checkRetained refuses a position that has left the log by retention.
+// checkRetained refuses a position that the log no longer has.
 func (q *Queries) checkRetained(ctx context.Context, p eventstore.Position) error {
+	if err := q.checkBegin(ctx, p); err != nil {
+		return err
+	}
+	return q.checkGaps(ctx, p, p)
+}
+
+// checkBegin refuses a position that has left the log by retention.
+func (q *Queries) checkBegin(ctx context.Context, p eventstore.Position) error {
 	var begin eventstore.Position
 	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
 		return err
@@ -21,7 +29,7 @@ func (q *Queries) checkRetained(ctx context.Context, p eventstore.Position) erro
 	if p < begin {
 		return eventsGone(begin)
 	}
-	return q.checkGaps(ctx, p, p)
+	return nil
 }
 
 func (l liveLog) checkRetained(ctx context.Context, p eventstore.Position) error {
@@ -36,7 +44,7 @@ where g.high >= $1
 order by g.low
 limit 1`
 
-// checkGaps refuses a range of positions if one of its partitions was dropped by hand.
+// checkGaps refuses a range of positions that overlaps a gap of the log.
 func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) error {
 	type gap struct{ Low, High eventstore.Position }
 	gaps, err := collect(ctx, q.pool, pgx.RowToStructByPos[gap], gapSQL, low, high)
@@ -45,7 +53,7 @@ func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) 
 	}
 	g := gaps[0]
 	e := eventstore.NewError(eventstore.EventsGone,
-		"Positions %d to %d are missing from the log: their partition was dropped or detached by hand, not by retention. "+
+		"Positions %d to %d are missing from the log: their partition was dropped or detached by hand, or a restore has skipped their damaged file. "+
 			"The log ends before them at position %d, and begins again at %d.", g.Low, g.High, g.Low-1, g.High+1)
 	e.First = g.High + 1
 	return e

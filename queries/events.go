@@ -24,6 +24,7 @@ type EventsFilter struct {
 	RoutingKey   *string // selects events whose own routing key equals this; nil does not filter
 	DedupID      string  // matches message.published events only
 	Kept         bool    // also read the individual events that retention kept from the dropped part of the log
+	AcrossGaps   bool    // read on where positions are missing from the log, instead of failing with EventsGone
 	Backwards    bool    // from the last event to the first
 	Follow       bool    // do not wait for open transactions: a reader that tails the log gets their events later
 	Cursor       string  // from an earlier page in the same order

@@ -147,7 +147,9 @@ func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit f
 		err = r.next(ctx, visit)
 	}
 	if err == nil && !r.filter.Backwards && !r.filter.Kept {
-		err = r.queries.checkRetained(ctx, low)
+		if err = r.queries.checkBegin(ctx, low); err == nil && !r.filter.AcrossGaps {
+			err = r.queries.checkGaps(ctx, low, low)
+		}
 	}
 	return err
 }

@@ -52,7 +52,8 @@ func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*Pa
 					continue
 				}
 				m := PastMessage{Message: begun(&b), Position: e.Position}
-				if _, err := a.content(ctx, &b, &m.Message); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+				if _, err := a.content(ctx, &b, &m.Message); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) &&
+					!errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}) { // the origin is in a skipped file, or in a gap of the log
 					return false, err
 				}
 				m.Gone, last = m.Payload == nil, hit{at: e.Position, id: b.ID}
@@ -75,12 +76,16 @@ func (a *archivedLog) pastRange(ctx context.Context, f *PastFilter) (all reach, 
 		return all, invalid("toOffset", "must not be before where the range begins")
 	}
 	c, err := a.archive.Channel(f.Channel, a.end)
+	var names []string
+	if err == nil && c.Kind == "" { // the declaration may be in a skipped file
+		names, err = a.archive.ChannelNames()
+	}
 	switch {
 	case err != nil:
 		return all, err
-	case c.Kind == "":
+	case c.Kind == "" && !slices.Contains(names, f.Channel):
 		return all, eventstore.NewError(eventstore.ChannelNotFound, "The archive has no channel %q.", f.Channel)
-	case c.Kind != "stream" && (f.FromOffset != nil || f.ToOffset != nil):
+	case c.Kind != "stream" && c.Kind != "" && (f.FromOffset != nil || f.ToOffset != nil):
 		return all, eventstore.NewError(eventstore.InvalidField, "Offsets are for streams, which %q is not.", f.Channel)
 	}
 	all, err = a.findRange(ctx, &events)

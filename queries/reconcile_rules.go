@@ -114,7 +114,7 @@ func (n *effectNode) apply(c *change, judged eventstore.Position) {
 	n.withdrawn = n.state == Expired || n.state == Purged && (c.reason == "" || c.reason == "cancelled")
 	switch n.state {
 	case Acked, Discarded, Purged, Redriven:
-		n.end, n.lost, n.died = c.position, c.reason == "queue_full", c.reason == "retention"
+		n.end, n.lost, n.died = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
 	case Expired:
 		n.end = c.position + nearPositions // the transaction that expired the message may also dead-letter it
 	default:

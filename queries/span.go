@@ -74,7 +74,10 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 			high, to = end-1, end-1
 		}
 	}
-	return reach{low, high}, to, q.checkGaps(ctx, low, high)
+	if !f.AcrossGaps {
+		err = q.checkGaps(ctx, low, high)
+	}
+	return reach{low, high}, to, err
 }
 
 const firstSinceSQL = `-- queries.firstSince

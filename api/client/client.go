@@ -22,6 +22,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"leat/api"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/wire"
 )
@@ -57,6 +58,7 @@ type Client struct {
 	http           *http.Client
 	asOf           string
 	maxAge         time.Duration
+	onDamage       func(*api.Problem)
 	replies        *sync.Map     // the reply queues that this client has declared
 	acksApartUntil *atomic.Int64 // Unix time until which acks are sent separately from polls, for an older broker
 
@@ -135,6 +137,15 @@ func (c *Client) MaxAge(age time.Duration) *Client {
 	return &other
 }
 
+// SkipDamaged returns a client whose searches, traces and reconciliations go on without the damaged files of the broker's
+// archive, instead of failing with archive_damaged. If a call has skipped files, it passes that problem to report. Its
+// result or error may then be wrong, because it ignores the events of these files.
+func (c *Client) SkipDamaged(report func(*api.Problem)) *Client {
+	other := *c
+	other.onDamage = report
+	return &other
+}
+
 // URL returns the URL of the server.
 func (c *Client) URL() string { return c.base.String() }
 
@@ -193,12 +204,18 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	if c.maxAge >= time.Second {
 		req.Header.Set("Cache-Control", "max-age="+strconv.Itoa(int(c.maxAge.Seconds())))
 	}
+	if c.onDamage != nil {
+		req.Header.Set("Leat-Skip-Damaged", "true")
+	}
 	if err := c.sign(req.Header); err != nil {
 		return nil, err
 	}
 	response, err := c.http.Do(req)
 	if err != nil {
 		return nil, fmt.Errorf("call %s: %w", r.name(), err)
+	}
+	if detail, err := strconv.Unquote(response.Header.Get("Leat-Damaged")); err == nil && c.onDamage != nil {
+		c.onDamage(api.NewProblem(domain.ArchiveDamaged, detail))
 	}
 	if response.StatusCode >= http.StatusMultipleChoices && response.StatusCode != r.also {
 		defer drain(response)

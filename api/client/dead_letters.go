@@ -104,10 +104,21 @@ func inSteps[T any](ctx context.Context, c *Client, r request, progress func(T))
 	defer drain(response)
 	decoder := json.NewDecoder(response.Body)
 	for {
-		var step T
-		err := decoder.Decode(&step)
+		var (
+			line json.RawMessage
+			step T
+			last struct{ Error *api.Problem }
+		)
+		err := decoder.Decode(&line)
 		if errors.Is(err, io.EOF) {
 			return result, nil
+		}
+		if c.onDamage != nil && json.Unmarshal(line, &last) == nil && last.Error != nil {
+			c.onDamage(last.Error)
+			continue
+		}
+		if err == nil {
+			err = json.Unmarshal(line, &step)
 		}
 		if err != nil {
 			return result, fmt.Errorf("read response of %s: %w", r.name(), err)

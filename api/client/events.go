@@ -56,6 +56,7 @@ type EventsFilter struct {
 	RoutingKey   *string // for message.published and other events with a routing key; nil means any key
 	DedupID      string  // selects message.published events with this dedup id
 	Kept         bool    // include the events that retention preserved when it trimmed the log
+	AcrossGaps   bool    // read on where positions are missing from the log, instead of failing with events_gone
 	Backwards    bool    // newest events first
 	Follow       bool    // for StreamEvents and CopyEvents: continue with new events
 	Cursor       string  // NextCursor of the previous page, in the same direction
@@ -80,6 +81,9 @@ func (f EventsFilter) values() url.Values {
 	set(v, "dedupId", f.DedupID)
 	if f.Kept {
 		v.Set("kept", "true")
+	}
+	if f.AcrossGaps {
+		v.Set("acrossGaps", "true")
 	}
 	if f.Backwards {
 		v.Set("order", "desc")

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net/http"
 
+	"leat/api"
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/queries"
@@ -19,6 +20,30 @@ func OfArchive(r *archive.Reader, logger *slog.Logger) http.Handler {
 	some.Handle("POST /v1/find", all)
 	some.Handle("POST /v1/reconcile", all)
 	return some
+}
+
+// A request with headerSkipDamaged accepts a result that leaves out the damaged files of the archive. The response then
+// names them in headerDamaged, or in a last line {"error": Problem} if it is NDJSON.
+const (
+	headerSkipDamaged = "Leat-Skip-Damaged"
+	headerDamaged     = "Leat-Damaged"
+)
+
+// skipDamaged applies headerSkipDamaged, except to a response that other requests may share.
+func (c *call) skipDamaged() {
+	if c.r.Header.Get(headerSkipDamaged) == "true" && !c.op.shared {
+		ctx, skipped := archive.SkipDamaged(c.ctx())
+		c.r, c.skipped = c.r.WithContext(ctx), skipped
+	}
+}
+
+// damage returns the problem that describes the files that the request has skipped, or nil.
+func (c *call) damage() *api.Problem {
+	if c.skipped == nil || c.skipped() == nil {
+		return nil
+	}
+	p, _ := api.ProblemOf(c.skipped())
+	return p
 }
 
 var takeOverArchiveDoc = operation{

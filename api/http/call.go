@@ -38,6 +38,7 @@ type call struct {
 	namedLog eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
 	wrote    bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
 	acked    *api.SettleResult // a poll's committed acks, which an error response reports too
+	skipped  func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
 }
 
 // as returns the actor name, user/client, for a client or consumer name. field names the input in errors.
@@ -143,6 +144,9 @@ func (c *call) respond(status int, v any) error {
 }
 
 func (c *call) write(status int, contentType string, data []byte) {
+	if p := c.damage(); p != nil {
+		c.w.Header().Set(headerDamaged, strconv.QuoteToASCII(p.Detail))
+	}
 	c.w.Header().Set("Content-Type", contentType)
 	c.w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	c.w.WriteHeader(status)

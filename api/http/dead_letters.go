@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -292,6 +293,9 @@ func inSteps[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, e
 	})
 	if err == nil {
 		err = line(result)
+	}
+	if p := c.damage(); p != nil && began && err == nil {
+		err = json.NewEncoder(c.w).Encode(map[string]*api.Problem{"error": p})
 	}
 	if err != nil && began {
 		return fmt.Errorf("%w: %w", errBroken, err)

@@ -51,9 +51,12 @@ func (s *server) erase(c *call) error {
 	for _, r := range wire.Residues {
 		req.Residues = append(req.Residues, erasure.Residue(r))
 	}
-	var unread string
+	var (
+		unread string
+		damage error
+	)
 	req.FindArchived = func(ctx context.Context) (found []commands.ArchivedMessage, truncated bool, err error) {
-		found, truncated, unread, err = s.findArchived(ctx, &req)
+		found, truncated, unread, err = s.findArchived(ctx, &req, &damage)
 		return found, truncated, err
 	}
 	c.op.safe = req.DryRun
@@ -65,6 +68,12 @@ func (s *server) erase(c *call) error {
 				"leat erase --dry-run --archive counts them."
 			result.Remains = &commands.Remains{Places: []commands.Remnant{{Kind: "archive", Name: unread, Detail: detail}}}
 		}
+		if damage != nil {
+			p, _ := api.ProblemOf(damage)
+			result.Remains = cmp.Or(result.Remains, &commands.Remains{})
+			result.Remains.Places = append(result.Remains.Places, commands.Remnant{Kind: "archive", Detail: p.Detail +
+				" Messages there are not counted, and their erasure stays pending until the file is put back."})
+		}
 		return result, err
 	})
 }
@@ -73,8 +82,9 @@ func (s *server) erase(c *call) error {
 const archiveSearchTimeout = 20 * time.Second
 
 // findArchived plans an erasure in the continuous archive, for a dry run and a real run alike. A slow or unreachable archive
-// does not hold up the real run: its list of effects is then incomplete, and the archiver erases the rest.
-func (s *server) findArchived(ctx context.Context, req *commands.EraseRequest) (found []commands.ArchivedMessage, truncated bool, unread string, err error) {
+// does not hold up the real run: its list of effects is then incomplete, and the archiver erases the rest. It sets damage if
+// it has skipped files.
+func (s *server) findArchived(ctx context.Context, req *commands.EraseRequest, damage *error) (found []commands.ArchivedMessage, truncated bool, unread string, err error) {
 	if !req.DryRun {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, archiveSearchTimeout)
@@ -91,6 +101,7 @@ func (s *server) findArchived(ctx context.Context, req *commands.EraseRequest) (
 		s.Logger.WarnContext(ctx, "an erasure leaves the search of the archive to the archiver", "error", err)
 		return nil, true, "", nil
 	}
+	*damage = plan.Damaged
 	for _, m := range plan.Messages {
 		if !m.Foreign {
 			found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})

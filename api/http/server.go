@@ -209,6 +209,7 @@ func (s *server) handle(r route) gin.HandlerFunc {
 		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, log: s.LogID, stuck: s.Stuck, account: s.Budget.Account()}
 		defer call.account.Close()
 		call.expectBody()
+		call.skipDamaged()
 		if r.readable() {
 			s.allowOrigin(c.Writer, c.Request)
 		}

@@ -181,7 +181,7 @@ func (m *archiveModel) erase() {
 	}
 	if _, err := m.commands.Erase(m.Context(), request); err != nil {
 		require.NotEmpty(m, m.backups, err)
-		require.ErrorContains(m, err, "The archive cannot be read") // a rejected erasure must have changed nothing
+		require.ErrorIs(m, err, &eventstore.Error{Code: eventstore.ArchiveDamaged}) // a rejected erasure must have changed nothing
 		return
 	}
 	for _, x := range erased {

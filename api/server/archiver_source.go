@@ -43,7 +43,7 @@ func (s logSource) Verify(ctx context.Context, after eventstore.ChainPoint) (pag
 }
 
 func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
-	log, err := s.queries.ReadLog(ctx, queries.EventsFilter{From: from, To: to, Kept: kept})
+	log, err := s.queries.ReadLog(ctx, queries.EventsFilter{From: from, To: to, Kept: kept, AcrossGaps: true})
 	for lines := []byte{}; err == nil && !log.Done(); lines = lines[:0] {
 		err = log.Next(ctx, func(e *queries.Event) {
 			event := httpapi.EventOf(e)
@@ -58,7 +58,7 @@ func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Po
 
 func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
 	return func(yield func(api.Event, error) bool) {
-		for filter := (queries.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}}); ; {
+		for filter := (queries.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}, AcrossGaps: true}); ; {
 			page, next, err := s.queries.Events(ctx, filter)
 			if err != nil {
 				yield(api.Event{}, err)
@@ -80,7 +80,7 @@ func (s logSource) Published(ctx context.Context, positions []eventstore.Positio
 	log, err := (&eventstore.Retention{Store: s.store}).State(ctx)
 	for i := 0; err == nil && i < len(positions); i++ {
 		var found []queries.Event
-		found, _, err = s.queries.Events(ctx, queries.EventsFilter{From: positions[i], To: positions[i], Kept: positions[i] < log.Begin})
+		found, _, err = s.queries.Events(ctx, queries.EventsFilter{From: positions[i], To: positions[i], Kept: positions[i] < log.Begin, AcrossGaps: true})
 		if len(found) > 0 && found[0].Kind == eventstore.MessagePublished {
 			visit(new(httpapi.EventOf(&found[0])))
 		}

@@ -17,10 +17,17 @@ type Comparison struct {
 func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err error) {
 	declared := map[int64]bool{}
 	var applied eventstore.Position
+	var (
+		end    eventstore.ChainPoint
+		damage damageList
+	)
 	err = r.Read(ctx, func(s *Snapshot) error {
-		applied = s.Erased
+		applied, s.skipped = s.Erased, nil // a skipped erasure would expose its messages
 		if c.Erased, err = s.unapplied(); err != nil {
 			return err
+		}
+		if s.skipped = &damage; len(s.files) > 0 {
+			end = s.files[len(s.files)-1].cursor()
 		}
 		return s.each(search{high: s.Last, may: func(k *keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
 			for _, at := range declarationsOf(e) {
@@ -32,7 +39,12 @@ func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err er
 	if err != nil {
 		return c, err
 	}
-	if c.Same, err = sharesChannel(ctx, from, declared); !c.Same {
+	if c.Same, err = sharesChannel(ctx, from, declared); !c.Same && err == nil && damage.err() != nil { // the declarations may be in a damaged file
+		_, err = verifyPage(ctx, from, end)
+		if c.Same = err == nil; !c.Same {
+			return c, damage.err()
+		}
+	} else if !c.Same {
 		return c, err
 	}
 	dropped, err := lastDropped(ctx, from)

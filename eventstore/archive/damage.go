@@ -9,6 +9,8 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
+	"sync"
 	"syscall"
 
 	"leat/eventstore"
@@ -17,34 +19,125 @@ import (
 
 // fileError is an error that one file of the archive may have caused.
 type fileError struct {
-	name string
-	err  error
+	name     string
+	from, to eventstore.Position
+	err      error
 }
 
 func (e *fileError) Error() string { return e.err.Error() }
 func (e *fileError) Unwrap() error { return e.err }
 
-// blame attaches the file's name to a read error, so that the archiver knows which file to check.
+// blame attributes a read error to the file, so that callers know which file to skip, check or repair.
 func (f *File) blame(err error) error {
 	if err == nil {
 		return nil
 	}
-	return &fileError{f.Name, err}
+	return &fileError{f.Name, f.From, f.To, err}
+}
+
+// fileErrors returns the parts of an error that are attributed to files.
+func fileErrors(err error) (all []*fileError) {
+	switch e := err.(type) { //nolint:errorlint // errors.As would find only the first
+	case *fileError:
+		return []*fileError{e}
+	case interface{ Unwrap() error }:
+		return fileErrors(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, part := range e.Unwrap() {
+			all = append(all, fileErrors(part)...)
+		}
+	}
+	return all
 }
 
 // blamed returns the names of the files to which an error is attributed.
 func blamed(err error) (names []string) {
-	switch e := err.(type) { //nolint:errorlint // errors.As would find only the first
-	case *fileError:
-		return []string{e.name}
-	case interface{ Unwrap() error }:
-		return blamed(e.Unwrap())
-	case interface{ Unwrap() []error }:
-		for _, part := range e.Unwrap() {
-			names = append(names, blamed(part)...)
-		}
+	for _, e := range fileErrors(err) {
+		names = append(names, e.name)
 	}
 	return names
+}
+
+// damageList collects the damaged files that an operation has gone on without. It is safe for concurrent use.
+type damageList struct {
+	mu    sync.Mutex
+	files map[string]*fileError
+}
+
+type damageKey struct{}
+
+// SkipDamaged returns a context in which a Reader treats the damaged parts of an archive as empty, instead of failing.
+// Results may then be incomplete. The returned function reports that as ArchiveDamaged, and returns nil if nothing was
+// skipped.
+func SkipDamaged(ctx context.Context) (_ context.Context, skipped func() error) {
+	list := new(damageList)
+	return context.WithValue(ctx, damageKey{}, list), list.err
+}
+
+func (d *damageList) add(damage error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.files == nil {
+		d.files = map[string]*fileError{}
+	}
+	for _, e := range fileErrors(damage) {
+		// Keep only the text of the cause, so that a truncated file is not mistaken for a lost database connection.
+		d.files[e.name] = cmp.Or(d.files[e.name], &fileError{e.name, e.from, e.to, errors.New(e.Error())})
+	}
+}
+
+// absorb adds a read error to the list if a damaged file has caused it. It returns any other error.
+func (d *damageList) absorb(ctx context.Context, failure error) error {
+	damage, err := asDamage(ctx, failure)
+	if fileErrors(damage) == nil {
+		return cmp.Or(err, damage)
+	}
+	d.add(damage)
+	return nil
+}
+
+// of returns the damage of a file, or nil.
+func (d *damageList) of(f *File) *fileError {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.files[f.Name]
+}
+
+// list returns the damaged files in the order of the log.
+func (d *damageList) list() []*fileError {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.SortedFunc(maps.Values(d.files), func(a, b *fileError) int { return cmp.Compare(a.from, b.from) })
+}
+
+// err returns ArchiveDamaged, or nil if the list is empty.
+func (d *damageList) err() error {
+	if files := d.list(); len(files) > 0 {
+		return errDamaged(files...)
+	}
+	return nil
+}
+
+// describedFiles is how many damaged files an error describes one by one.
+const describedFiles = 20
+
+func errDamaged(files ...*fileError) *eventstore.Error {
+	texts, causes := []string{}, []error{}
+	for i, f := range files {
+		if causes = append(causes, f); i < describedFiles {
+			texts = append(texts, fmt.Sprintf("positions %d to %d (%v)", f.from, f.to, f))
+		}
+	}
+	if more := len(files) - describedFiles; more > 0 {
+		texts = append(texts, fmt.Sprintf("%d more files up to position %d", more, files[len(files)-1].to))
+	}
+	e := eventstore.NewError(eventstore.ArchiveDamaged, "The archive is damaged at %s.", strings.Join(texts, ", and at "))
+	e.Cause = errors.Join(causes...)
+	return e
+}
+
+func isDamage(err error) bool {
+	return errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged})
 }
 
 // inspect reads the file and its Merkle tree, and returns any corruption as damage. A storage outage is returned as err
@@ -100,98 +193,4 @@ func (m *Manifest) incomplete(sizes map[string]int64) (names []string) {
 		}
 	}
 	return names
-}
-
-// repair checks the named files, and recreates the damaged ones from the log. It returns an error for each damaged file
-// whose events are no longer in the log.
-func (m *Manifest) repair(ctx context.Context, from Source, dir storage.Store, suspects []string) (lost map[string]error, err error) {
-	if len(suspects) == 0 {
-		return nil, nil
-	}
-	if err := m.repairParts(ctx, dir, suspects); err != nil {
-		return nil, err
-	}
-	log, err := readExtent(ctx, from)
-	if err != nil {
-		return nil, err
-	}
-	lost, suspects = map[string]error{}, slices.Sorted(slices.Values(suspects))
-	for i, f := range m.Files {
-		if _, suspect := slices.BinarySearch(suspects, f.Name); !suspect {
-			continue
-		}
-		damage, err := f.inspect(ctx, dir)
-		switch {
-		case err != nil:
-			return nil, err
-		case damage == nil:
-		case f.From <= log.dropped && (!f.kept() || f.Seal != log.droppedAt):
-			lost[f.Name] = damage
-		default:
-			if err := m.verifyLog(ctx, from, i); err != nil {
-				return nil, fmt.Errorf("%w, and cannot be written again: %w", damage, err)
-			}
-			if err := m.copyAgain(ctx, from, dir, i); err != nil {
-				return nil, err
-			}
-		}
-	}
-	return lost, nil
-}
-
-// repairParts checks the manifest's part files that are named in suspects, and rewrites the damaged ones.
-func (m *Manifest) repairParts(ctx context.Context, dir storage.Store, suspects []string) error {
-	for i, p := range m.parts {
-		if !slices.Contains(suspects, p.Name) {
-			continue
-		}
-		damage, err := p.inspect(ctx, dir)
-		if damage != nil {
-			m.parts[i].SHA256 = eventstore.Digest{} // clearing the digest makes save write this part of the manifest again
-			err = m.save(dir)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// lostError describes the first of the files that cannot be repaired, if there are any.
-func lostError(lost map[string]error) error {
-	if len(lost) == 0 {
-		return nil
-	}
-	first := slices.Min(slices.Collect(maps.Keys(lost)))
-	return fmt.Errorf("the log no longer has the events of a damaged file (%d in all), so put it back from a backup: %w", len(lost), lost[first])
-}
-
-// verifyLog checks that the log continues the archive, and that the log's copy of a file's events matches its seals.
-func (m *Manifest) verifyLog(ctx context.Context, from Source, i int) error {
-	var cursor eventstore.ChainPoint
-	if i > 0 {
-		cursor = m.Files[i-1].cursor()
-	}
-	for cursor.To < m.Files[i].To {
-		page, err := verifyPage(ctx, from, cursor)
-		if err != nil {
-			return err
-		} else if page.Seals == 0 {
-			return errors.New("the log lacks its seals, or the archive belongs to another log")
-		}
-		cursor = page.End
-	}
-	_, err := verifyPage(ctx, from, m.end())
-	return err
-}
-
-// copyAgain replaces a file with a new copy of its events in the log.
-func (m *Manifest) copyAgain(ctx context.Context, from Source, dir storage.Store, i int) error {
-	f := m.Files[i]
-	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.writer, "" // the new copy needs a different file name
-	if err := f.fill(ctx, from, dir, f.Events, i == 0); err != nil {
-		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
-	}
-	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // keep the old transaction boundaries, which a restored log no longer knows
-	return m.supersede(ctx, from, dir, i, &f)
 }

@@ -27,7 +27,7 @@
 //
 // A Follower repeats runs within a broker, and keeps its progress in leat.archiver, for which retention waits. Retention
 // also waits until the Follower has read the files of the events that it is about to drop (follower_check.go). A damaged file is
-// copied from the log again (damage.go), and an unlisted one is deleted only if its events are elsewhere (sweep.go).
+// copied from the log again (repair.go), and an unlisted one is deleted only if its events are elsewhere (sweep.go).
 //
 // # Ownership
 //
@@ -48,7 +48,7 @@
 //	plan (select, add relatives and effects) ─▶ the log records the messages ─▶ plan the edits ─▶ rewrite each file once
 //
 // A Follower and an Eraser both do that in a session, which finds events by the indexes and downloads no file twice
-// (TestFiltersSpareFiles). A damaged file stops only the erasures whose searches lead to it (TestErasureBesideADamagedFile). Package
+// (TestFiltersSpareFiles). A damaged file keeps pending only the erasures that lead to it (TestErasureBesideADamagedFile). Package
 // erasure has the whole path, file by file.
 //
 // # Restore

@@ -35,11 +35,6 @@ func (x *erasures) note(e *wire.Event) error {
 	for _, id := range e.Messages {
 		x.messages[id] = cmp.Or(x.messages[id], e.Position)
 	}
-	return x.noteEdits(e, func(erasure.Edit) bool { return true })
-}
-
-// noteEdits collects those edits of a message.erased event for which wanted returns true.
-func (x *erasures) noteEdits(e *wire.Event, wanted func(erasure.Edit) bool) error {
 	var data struct {
 		Edits []erasure.Edit `json:"edits"`
 	}
@@ -48,7 +43,7 @@ func (x *erasures) noteEdits(e *wire.Event, wanted func(erasure.Edit) bool) erro
 			return fmt.Errorf("read the erasure at position %d: %w", e.Position, err)
 		}
 	}
-	x.add(slices.DeleteFunc(data.Edits, func(d erasure.Edit) bool { return !wanted(d) }), e.Position)
+	x.add(data.Edits, e.Position)
 	return nil
 }
 

@@ -47,7 +47,10 @@ func (m *Manifest) lastErasure() eventstore.Position {
 // CheckErasable verifies that the archive is writable, belongs to this log and has no damaged files. It reports whether
 // the archive is closed, meaning that the log can no longer append to it.
 func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, err error) {
-	store, m, err := openNonEmpty(ctx, dir)
+	store, m, damage, err := openDamaged(ctx, dir)
+	if err == nil {
+		err = damage.err()
+	}
 	if err != nil {
 		return false, err
 	}
@@ -67,7 +70,7 @@ func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, e
 // Unlike events and their digests, these survive retention and restores.
 func (w *session) checkSameLog(ctx context.Context) error {
 	declared := map[int64]bool{}
-	err := w.read(ctx, func(s *Snapshot) error {
+	damage, err := w.readIntact(ctx, func(s *Snapshot) error {
 		return s.each(search{high: s.Last, may: func(k *keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
 			for _, at := range declarationsOf(e) {
 				declared[at] = true
@@ -81,7 +84,7 @@ func (w *session) checkSameLog(ctx context.Context) error {
 	if shared, err := sharesChannel(ctx, w.from, declared); shared || err != nil {
 		return err
 	}
-	return fmt.Errorf("%s is the archive of another log: if its broker is gone, restore it with leat restore, and erase there", w.dir)
+	return cmp.Or(damage, fmt.Errorf("%s is the archive of another log: if its broker is gone, restore it with leat restore, and erase there", w.dir))
 }
 
 func sharesChannel(ctx context.Context, from Source, declared map[int64]bool) (bool, error) {
@@ -147,16 +150,18 @@ func (w *session) eraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	for _, id := range m.Erasing { // m.Erasing is saved with each rewritten file, so an interrupted call can resume
 		x.messages[id] = cmp.Or(recorded.messages[id], last) // use the latest erasure's position if retention has dropped this message's erasure event
 	}
-	if left, err = w.planDropped(ctx, m.last(), x, m.Erasing, r.erasure()); err != nil {
+	if left, err = w.planDropped(ctx, m.last(), x, m.Erasing, r.erasure(), nil); err != nil {
 		return left, err
 	}
 	source := closedSource{from}
 	if err := w.rewriteAll(ctx, source, x, last, 0); err != nil {
 		return left, err
 	}
-	m.Erasing = nil
+	if w.unapplied.err() == nil {
+		m.Erasing = nil
+	}
 	left.Unsigned, err = m.signReceipts(ctx, source, w.dir)
-	return left, err
+	return left, cmp.Or(err, w.unapplied.err())
 }
 
 // signReceipts requests signed replacements for erasure receipts that a broker without a signing key issued. It reports

@@ -315,7 +315,7 @@ func TestErasureBesideADamagedFile(t *testing.T) {
 	require.Less(t, m.Erased, l.erasures[1].Position)
 
 	require.NoError(t, os.WriteFile(path, whole, 0o600))
-	requireLeft(blocked, len(ids))
+	requireLeft(blocked, 1) // the intact files have lost their messages
 	done, err = archive.Downloads{}.Follow(t.Context(), l, dir, blocked, scan)
 	require.NoError(t, err)
 	require.Len(t, done, 2)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -31,16 +32,27 @@ func lastDropped(ctx context.Context, from Source) (eventstore.Position, error) 
 
 // planDropped adds to x the erasure edits for events that exist only in the archive (positions <= dropped), which an
 // erasure in the log cannot see. The edits remove data related to the messages in ids, and other data that matches the
-// selection.
+// selection. r may be nil. Otherwise the search follows and extends its residues, and sets its damage.
 func (w *session) planDropped(
-	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection,
+	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection, r *request,
 ) (left Leftovers, err error) {
 	if len(w.m.Files) == 0 || dropped < w.m.Files[0].From {
 		return left, nil
 	}
 	s := &study{recorded: x, selection: selection, ids: ids, blocks: map[fragment]bool{}}
-	if err := w.read(ctx, s.run); err != nil {
+	if r != nil {
+		s.residues = r.Residues
+	}
+	damage, err := w.readIntact(ctx, s.run)
+	if err != nil {
 		return left, err
+	}
+	if w.unapplied.add(damage); r != nil {
+		all := map[erasure.Residue]bool{}
+		for _, residue := range append(s.Residues(math.MaxInt64), r.Residues...) {
+			all[residue] = true
+		}
+		r.damage, r.Residues = errors.Join(r.damage, damage), slices.Collect(maps.Keys(all))
 	}
 	plan := s.Plan(nil)
 	x.add(plan.Edits, dropped)
@@ -71,6 +83,7 @@ type study struct {
 	recorded  *erasures
 	selection erasure.Selection
 	ids       []eventstore.MessageID // in ascending order
+	residues  []erasure.Residue      // links that an earlier attempt has already erased from the messages
 	blocks    map[fragment]bool
 	held      []erasure.Key
 
@@ -147,6 +160,9 @@ func (s *study) wants() func(*keys) bool {
 func (s *study) pass(archive *Snapshot) error {
 	s.Subject, s.requests, s.produced, s.claims, s.batched = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
 	s.Add(s.ids...)
+	for _, r := range s.residues {
+		s.AddResidue(r)
+	}
 	s.ErasedBefore(s.recorded.ids()...)
 	for _, k := range s.held {
 		s.Hold(k)

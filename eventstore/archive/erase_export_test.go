@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"os"
+	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
@@ -52,7 +53,7 @@ func (d Downloads) Follow(ctx context.Context, from ErasingSource, location stri
 	}
 	requests := make([]*request, len(selections))
 	for i, s := range selections {
-		requests[i] = &request{ID: int64(i), Selection: s, Last: last, Due: true}
+		requests[i] = &request{ID: int64(i), Selection: s, Last: last, Due: true, DueAt: time.Unix(1, 0)}
 	}
 	m.folds = true
 	if done, err = m.eraseRequested(ctx, from, meteredBucket{local, d}, requests); err == nil {
@@ -92,9 +93,9 @@ func RewriteIndexes(ctx context.Context, location string, forge bool) error {
 // VerifyIndexes checks that the index of each archive file matches its events. Unlike Verify, it does not check the
 // log's hash chain.
 func VerifyIndexes(ctx context.Context, location string) error {
-	dir, m, err := openNonEmpty(ctx, location)
+	dir, m, _, err := openDamaged(ctx, location)
 	for i := 0; err == nil && i < len(m.Files); i++ {
-		err = m.Files[i].verifyIndex(dir)
+		_, err = m.Files[i].verifyIndex(dir)
 	}
 	return err
 }

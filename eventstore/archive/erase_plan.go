@@ -19,6 +19,8 @@ type ErasurePlan struct {
 	// Truncated means that the list of effects (messages caused by the selected ones) is incomplete. That can happen
 	// only if effects are listed without being erased.
 	Truncated bool
+	// Damaged is ArchiveDamaged if the plan leaves out files that may hold further messages, and otherwise nil.
+	Damaged error
 
 	selection Selection
 	selected  []eventstore.MessageID // messages that match the selection, including those already erased
@@ -52,12 +54,14 @@ func (r *Reader) planErasure(ctx context.Context, selection Selection, list bool
 	if err := selection.check(); err != nil {
 		return nil, err
 	}
+	ctx, skipped := SkipDamaged(ctx)
 	err = r.Read(ctx, func(s *Snapshot) error {
 		plan = &ErasurePlan{selection: selection}
 		last := min(s.Last, cmp.Or(selection.To, s.Last))
 		if err := plan.extend(s, last, s.erasing, list); err != nil {
 			return err
 		}
+		plan.Damaged = skipped()
 		for i, m := range plan.Messages {
 			_, interrupted := slices.BinarySearch(s.erasing, m.MessageID)
 			plan.Messages[i].Foreign = interrupted || eventstore.Position(m.MessageID) > last
@@ -97,11 +101,10 @@ func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []
 		return err
 	}
 	for len(p.causes) > 0 && (plan.selection.WithEffects || list) && !plan.Truncated {
-		if err := p.addEffects(last, plan.selection.WithEffects); err != nil && plan.selection.WithEffects {
+		if err := p.addEffects(last, plan.selection.WithEffects); err != nil {
 			return err
-		} else if !plan.selection.WithEffects {
-			plan.Truncated = err != nil || p.effects > listedEffects // caused messages are only listed here, so a damaged file just truncates the list
 		}
+		plan.Truncated = !plan.selection.WithEffects && p.effects > listedEffects
 	}
 	if err := p.add(others, false); err != nil {
 		return err

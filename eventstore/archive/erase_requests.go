@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ type batch struct {
 }
 
 // carryOut executes erasure requests, and returns those that are complete in all files. A failed request does not stop
-// the others.
+// the others. One that may reach into a damaged file is applied to the intact files, and stays pending.
 func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*request) (done []*request, err error) {
 	b := &batch{session: w, log: log, requests: requests, since: w.m.last()}
 	if len(w.m.Files) == 0 { // nothing to erase: the first files will be copied from the already erased log
@@ -49,19 +50,33 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 			done = append(done, r)
 		}
 	}
-	if err := b.apply(ctx, done, nil); err != nil {
+	if err := b.apply(ctx, done); isDamage(err) {
 		failures = append(failures, err)
-		done = slices.DeleteFunc(done, func(r *request) bool { return affectsAllRequests(ctx, err) || b.torn != nil || !b.applyAlone(ctx, r) })
+	} else if err != nil { // after a failed rewrite, only the next run's cleanup can ensure that the old file is gone
+		return nil, errors.Join(append(failures, err)...)
 	}
-	if b.torn != nil { // a rewrite failed, and only the next run's cleanup can ensure that the old file is gone
-		return nil, b.torn
-	}
-	if len(failures) > 0 && len(done) > 0 { // archive the completed erasures' events for verification, as a failed run would skip that
-		if err := b.catchUp(ctx); err != nil {
-			done, failures = nil, append(failures, err)
+	done = slices.DeleteFunc(done, func(r *request) bool {
+		failures = append(failures, r.damage)
+		return r.damage != nil
+	})
+	if err = joinDamage(failures); err != nil { // verification needs the erasures' events, which a failed run would not archive
+		if failure := b.catchUp(ctx); failure != nil {
+			return nil, errors.Join(err, failure)
 		}
 	}
-	return done, errors.Join(failures...)
+	return done, err
+}
+
+// joinDamage is like errors.Join, but names each damaged file once.
+func joinDamage(failures []error) error {
+	var damage damageList
+	for i, err := range failures {
+		if isDamage(err) {
+			damage.add(err)
+			failures[i] = nil
+		}
+	}
+	return errors.Join(append(failures, damage.err())...)
 }
 
 // affectsAllRequests reports whether an error would also make every other request fail.
@@ -111,7 +126,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 			inLog = append(inLog, events[i].Messages...)
 		}
 	}
-	err = b.read(ctx, func(s *Snapshot) error {
+	damage, err := b.readIntact(ctx, func(s *Snapshot) error {
 		if err := r.plan.extend(s, r.Last, inLog, false); err != nil {
 			return fmt.Errorf("find the messages to erase: %w", err)
 		}
@@ -121,6 +136,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+	r.damage = errors.Join(r.plan.Damaged, damage)
 	var ids []eventstore.MessageID
 	for _, m := range r.plan.Messages { // skip messages that the erasure still running in the log will erase and count itself
 		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.dropped) {
@@ -141,114 +157,96 @@ func (b *batch) eraseInLog(ctx context.Context, r *request, left Leftovers) erro
 	return b.seal(ctx)
 }
 
-// apply rewrites the files for the given requests and for all erasures in the log. If only is set, it skips the
-// erasures of other requests, which the manifest keeps marking as unapplied.
-func (b *batch) apply(ctx context.Context, requests []*request, only *request) error {
+// apply rewrites the intact files for the given requests and for all erasures in the log. It sets the damage of the
+// requests that it cannot complete.
+func (b *batch) apply(ctx context.Context, requests []*request) error {
 	x := newErasures()
-	rest, last, err := b.addPending(ctx, x, 0, only)
+	rest, last, err := b.addPending(ctx, x, 0)
 	if err != nil {
 		return err
 	}
-	if len(requests) == 0 { // run with a placeholder request, as the archive search may find more to erase in the log
-		requests = []*request{{Actor: "leat"}}
-	}
-	for _, r := range requests {
-		rest = slices.DeleteFunc(rest, r.plans)
-	}
-	copies := map[eventstore.MessageID]bool{}
-	for _, r := range requests {
+	handled := map[eventstore.MessageID]bool{}
+	for _, r := range append(slices.Clip(requests), &request{Actor: "leat"}) { // the last one takes the messages that no request has planned
 		if i := slices.IndexFunc(r.planned, func(id eventstore.MessageID) bool { return x.messages[id] == 0 }); i >= 0 {
 			return fmt.Errorf("the log has not recorded the erasure of message %d", r.planned[i])
 		}
-		ids := slices.Concat(r.planned, rest) // the first request also handles the messages that no request has planned
-		slices.Sort(ids)
-		if r.left, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure()); err != nil {
+		ids := slices.DeleteFunc(slices.Clone(rest), func(id eventstore.MessageID) bool {
+			return r.plan == nil && handled[id] || r.plan != nil && !r.plan.reaches(id)
+		})
+		ids = slices.Compact(slices.Sorted(slices.Values(append(ids, r.planned...))))
+		if len(ids) == 0 && len(requests) > 0 && !slices.Contains(requests, r) {
+			continue
+		}
+		if r.left, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure(), r); err != nil {
 			return err
 		}
 		if err := b.eraseInLog(ctx, r, r.left); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
 			return err
 		}
-		for _, id := range r.left.Copies {
-			copies[id] = true
+		for _, id := range slices.Concat(ids, r.left.Copies) {
+			handled[id] = true
 		}
-		rest = nil
 	}
-	more, last, err := b.addPending(ctx, x, last, only)
-	if err != nil {
+	if rest, last, err = b.addPending(ctx, x, last); err != nil {
 		return err
 	}
-	if rest = append(rest, slices.DeleteFunc(more, func(id eventstore.MessageID) bool { return copies[id] })...); len(rest) > 0 {
+	if rest = slices.DeleteFunc(rest, func(id eventstore.MessageID) bool { return handled[id] }); len(rest) > 0 {
 		slices.Sort(rest)
-		if _, err := b.planDropped(ctx, b.dropped, x, rest, erasure.Selection{}); err != nil {
+		if _, err := b.planDropped(ctx, b.dropped, x, rest, erasure.Selection{}, nil); err != nil {
 			return err
 		}
 	}
-	if err := b.rewriteAll(ctx, b.from, x, last, b.dropped); err != nil || only != nil {
-		return err
-	}
-	return b.advance(last)
-}
-
-// applyAlone applies a single erasure request after applying all of them together has failed, and reports whether it is
-// complete. The failing erasure may be an earlier attempt at the same request, whose edits the log does not record a
-// second time.
-func (b *batch) applyAlone(ctx context.Context, r *request) bool {
-	key := orZero(r.Selection.RoutingKey)
-	if r.plan == nil || key == "" && r.Selection.MessageIDs == nil { // finding this request's edits in the indexes needs a plan, plus a routing key or IDs
-		return false
-	}
-	if err := b.apply(ctx, []*request{r}, r); err != nil || key == "" {
-		return err == nil
-	}
-	awaits, err := b.awaitsEdit(ctx, key)
-	return err == nil && !awaits
-}
-
-// awaitsEdit reports whether the files still have a routing key in an event from which the log has removed it.
-func (b *batch) awaitsEdit(ctx context.Context, key string) (awaits bool, err error) {
-	x, terms := newErasures(), keyTerms(key)
-	if _, _, err := b.addPending(ctx, x, 0, nil); err != nil {
-		return false, err
-	}
-	has := func(e *wire.Event) bool { return slices.Contains(erasure.TracesOf(e).Keys, key) }
-	err = b.read(ctx, func(s *Snapshot) error {
-		for _, p := range x.positions() {
-			err := s.each(search{low: p, high: p, may: func(k *keys) bool { return k.mayHaveTerm(terms) }}, func(e *wire.Event) (bool, error) {
-				edited := new(*e)
-				_, err := x.apply(edited, false)
-				awaits = has(e) && !has(edited)
-				return false, err
-			})
-			if err != nil || awaits {
+	for _, r := range requests {
+		if r.save != nil && len(r.Residues)+len(orZero(r.plan).selected) > 0 {
+			if err := r.save(ctx); err != nil {
 				return err
 			}
 		}
-		return nil
-	})
-	return awaits, err
+	}
+	if err := b.rewriteAll(ctx, b.from, x, last, b.dropped); err != nil {
+		return err
+	}
+	return cmp.Or(b.blameUnapplied(ctx, requests), b.advance(last))
 }
 
-// addPending adds the erasures after a position that may not be applied to the files yet, optionally only for one
-// request. It returns their messages, and the last position examined.
-func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Position, only *request) (ids []eventstore.MessageID, last eventstore.Position, err error) {
-	events, last, err := b.pending(ctx, b.since)
-	if err != nil {
-		return nil, 0, err
-	}
-	for i := range events {
-		e := &events[i]
-		switch {
-		case e.Position <= after:
-		case only == nil, only.owns(e), e.Position > only.Last && !slices.ContainsFunc(b.requests, func(r *request) bool { return r.Due && r.owns(e) }):
-			ids, err = append(ids, e.Messages...), x.note(e)
-		default: // another request's erasure: keep its OpMembers edits, whose indexes later ones depend on
-			err = x.noteEdits(e, func(d erasure.Edit) bool { return d.Op == erasure.OpMembers })
-		}
+// blameUnapplied sets the damage of the requests whose erasures in the log may be among those that a damaged file lacks.
+// These may stem from an earlier attempt at a request, because the log does not record an edit twice.
+func (b *batch) blameUnapplied(ctx context.Context, requests []*request) error {
+	for _, damage := range b.unapplied.list() {
+		events, _, err := b.pending(ctx, b.since)
 		if err != nil {
-			return nil, 0, err
+			return err
+		}
+		summary := b.m.Files[slices.IndexFunc(b.m.Files, func(f File) bool { return f.Name == damage.name })].readSummary()
+		for i := range events {
+			x := newErasures()
+			if err := x.note(&events[i]); err != nil {
+				return err
+			}
+			if !slices.ContainsFunc(x.positions(), func(p eventstore.Position) bool { return damage.from <= p && p <= damage.to }) {
+				continue
+			}
+			for _, r := range requests {
+				key := orZero(r.Selection.RoutingKey)
+				if r.owns(&events[i]) || r.Selection.MessageIDs == nil && (key == "" || summary == nil || summary.mayHaveTerm(keyTerms(key))) {
+					r.damage = errors.Join(r.damage, errDamaged(damage))
+				}
+			}
 		}
 	}
-	return ids, last, nil
+	return nil
+}
+
+// addPending adds the erasures after a position that may not be applied to the files yet. It returns their messages, and
+// the last position examined.
+func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
+	events, last, err := b.pending(ctx, b.since)
+	for i := 0; err == nil && i < len(events); i++ {
+		if e := &events[i]; e.Position > after {
+			ids, err = append(ids, e.Messages...), x.note(e)
+		}
+	}
+	return ids, last, err
 }
 
 // spans reports whether a message.erased event was appended while the request was running in the log.
@@ -259,9 +257,4 @@ func (r *request) spans(e *wire.Event) bool {
 // owns reports whether a message.erased event may belong to the request.
 func (r *request) owns(e *wire.Event) bool {
 	return r.spans(e) || r.plan != nil && slices.ContainsFunc(e.Messages, r.plan.reaches)
-}
-
-func (r *request) plans(id eventstore.MessageID) bool {
-	_, found := slices.BinarySearch(r.planned, id)
-	return found
 }

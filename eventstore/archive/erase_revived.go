@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -22,7 +23,7 @@ func newErased() Erased {
 }
 
 // ReadErased returns what an archive records as erased. A database restored from an earlier backup may still contain
-// that data.
+// that data. With ArchiveDamaged, the result is that of the intact files.
 func ReadErased(dir string) (Erased, error) {
 	all := newErased()
 	r, err := NewReader(context.Background(), dir)
@@ -32,7 +33,9 @@ func ReadErased(dir string) (Erased, error) {
 	if err != nil {
 		return all, err
 	}
-	return all, r.Read(context.Background(), all.read)
+	ctx, skipped := SkipDamaged(context.Background())
+	err = r.Read(ctx, all.read)
+	return all, cmp.Or(err, skipped())
 }
 
 func (all Erased) read(s *Snapshot) error {
@@ -74,13 +77,14 @@ type publishedSource interface {
 }
 
 // FindRevived compares the erasures of an archive with a log, and changes neither. Events have to match by their times
-// too, so the archive of an unrelated log yields nothing.
+// too, so the archive of an unrelated log yields nothing. With ArchiveDamaged, the result is that of the intact files.
 func FindRevived(ctx context.Context, log ErasingLog, dir string) (Revived, error) {
-	erased, err := ReadErased(dir)
-	if err != nil {
-		return Revived{}, err
+	erased, damage := ReadErased(dir)
+	if damage != nil && !isDamage(damage) {
+		return Revived{}, damage
 	}
-	return erased.revivedIn(ctx, log)
+	found, err := erased.revivedIn(ctx, log)
+	return found, cmp.Or(err, damage)
 }
 
 func (all Erased) revivedIn(ctx context.Context, log publishedSource) (found Revived, err error) {

@@ -18,7 +18,9 @@ type session struct {
 	dir    storage.Cache
 	reader *Reader
 	m      *Manifest // set once the archive is locked
-	torn   error     // error of a failed file rewrite: m may have unsaved changes, and the old file may remain
+
+	// The damaged files that may hold something of the erasures that the log has recorded. Those stay pending.
+	unapplied damageList
 }
 
 func newSession(from Source, dir storage.Store) *session {
@@ -42,6 +44,13 @@ func (w *session) read(ctx context.Context, use func(*Snapshot) error) error {
 	return use(s)
 }
 
+// readIntact is like read, but skips damaged files. It returns those as damage.
+func (w *session) readIntact(ctx context.Context, use func(*Snapshot) error) (damage, err error) {
+	ctx, skipped := SkipDamaged(ctx)
+	err = w.read(ctx, use)
+	return skipped(), err
+}
+
 // keep keeps the file that contains a position in the cache, because the erasure will need it again.
 func (s *Snapshot) keep(p eventstore.Position) {
 	if cache, ok := s.dir.Store.(storage.Cache); ok {
@@ -56,7 +65,7 @@ func Erase(ctx context.Context, from Source, dir string, r Selection) (left Left
 		b, selected := m.batch(from, dir, m.last()), &request{Selection: r}
 		defer b.close()
 		if b.dropped, err = lastDropped(ctx, from); err == nil {
-			err = b.apply(ctx, []*request{selected}, nil)
+			err = b.apply(ctx, []*request{selected})
 		}
 		left = selected.left
 		return err
@@ -78,7 +87,7 @@ func (m *Manifest) erase(ctx context.Context, from Source, dir storage.Store, si
 	if b.dropped, err = lastDropped(ctx, from); err != nil {
 		return err
 	}
-	return b.apply(ctx, nil, nil)
+	return b.apply(ctx, nil)
 }
 
 func (m *Manifest) batch(from Source, dir storage.Store, since eventstore.Position) *batch {
@@ -86,10 +95,10 @@ func (m *Manifest) batch(from Source, dir storage.Store, since eventstore.Positi
 	return &batch{session: m.session(from, dir), log: log, since: since}
 }
 
-// advance notes that the erasures up to a position are applied.
+// advance notes that the erasures up to a position are applied, unless a damaged file has prevented that.
 func (w *session) advance(last eventstore.Position) error {
-	if w.m.Erased == last {
-		return nil
+	if err := w.unapplied.err(); err != nil || w.m.Erased == last {
+		return err
 	}
 	w.m.Erased = last
 	return w.m.saveEnd(w.dir)
@@ -137,20 +146,22 @@ func (w *session) verify(s *Snapshot, positions []eventstore.Position) error {
 		err := f.verify(w.dir)
 		if w.dir.Keep(f.Name); err == nil {
 			_, err = sealed{s}.segments(i)
+		} else {
+			err = s.skip(f, err)
 		}
 		if err != nil {
-			return fmt.Errorf("erase messages in %s: %w", f.Name, s.failed(err))
+			return fmt.Errorf("erase messages in %s: %w", f.Name, err)
 		}
 	}
 	return nil
 }
 
-// rewriteAll rewrites every file that the erasures affect. Once a message's routing key is erased, the key's other
-// occurrences can no longer be found. So it starts only if all affected files are intact, and goes from newest to
-// oldest in case it is interrupted. dropped is the position up to which the log has dropped events.
+// rewriteAll rewrites every intact file that the erasures affect, and adds the others to w.unapplied. Once a message's
+// routing key is erased, the key's other occurrences can no longer be found. So it goes from newest to oldest, in case
+// it is interrupted. dropped is the position up to which the log has dropped events.
 func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, dropped eventstore.Position) error {
 	var changed []int
-	err := w.read(ctx, func(s *Snapshot) error {
+	damage, err := w.readIntact(ctx, func(s *Snapshot) error {
 		var changing []eventstore.Position
 		for _, p := range x.positions() {
 			e, err := s.Event(p)
@@ -167,9 +178,11 @@ func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, 
 				return fmt.Errorf("erase messages in %s: %w", s.files[s.fileAt(p)].Name, err)
 			}
 		}
-		changed = s.filesOf(changing)
-		return w.verify(s, changing)
+		err := w.verify(s, changing)
+		changed = slices.DeleteFunc(s.filesOf(changing), func(i int) bool { return s.skipped.of(&s.files[i].File) != nil })
+		return err
 	})
+	w.unapplied.add(damage)
 	for _, i := range slices.Backward(changed) {
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			break
@@ -180,8 +193,7 @@ func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, 
 			return changed
 		})
 		if err != nil {
-			w.torn = fmt.Errorf("erase messages in %s: %w", name, err)
-			return w.torn
+			return fmt.Errorf("erase messages in %s: %w", name, err)
 		}
 	}
 	return err

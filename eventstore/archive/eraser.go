@@ -74,16 +74,18 @@ func (w *session) check(ctx context.Context, g *guard) (closed bool, err error) 
 	return g.closed, nil
 }
 
-// Plan finds an erasure's messages and their state in the log, and checks that their files are intact. If list is true,
+// Plan finds an erasure's messages and their state in the log, and notes which of their files are damaged. If list is true,
 // it includes the messages that they caused, even if the selection does not erase those.
 func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*ErasurePlan, error) {
 	plan, err := e.session.reader.planErasure(ctx, selection, list)
 	if err != nil {
 		return nil, err
 	}
-	if err := e.session.reader.Read(ctx, func(s *Snapshot) error { return e.session.verify(s, positionsOf(plan.erased())) }); err != nil {
+	skipping, skipped := SkipDamaged(ctx)
+	if err := e.session.reader.Read(skipping, func(s *Snapshot) error { return e.session.verify(s, positionsOf(plan.erased())) }); err != nil {
 		return nil, err
 	}
+	plan.Damaged = joinDamage([]error{plan.Damaged, skipped()})
 	return plan, plan.matchLog(ctx, e.log)
 }
 
@@ -100,7 +102,7 @@ func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Po
 			if m.last() >= plan.match.dropped { // after a restore, the log has other messages at the same offsets
 				left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
 			}
-			return left.erase(ctx, e.log, "", reason)
+			return cmp.Or(left.erase(ctx, e.log, "", reason), plan.Damaged)
 		}
 		r := &request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
 		done, err := w.carryOut(ctx, e.log, []*request{r})

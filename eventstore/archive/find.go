@@ -60,7 +60,7 @@ func Find(dir string, r Selection) ([]eventstore.MessageID, error) {
 	if err != nil {
 		return nil, err
 	}
-	return plan.erased(), nil
+	return plan.erased(), plan.Damaged
 }
 
 // PublishedAt returns the publish times for ascending message IDs. The times distinguish these messages from others

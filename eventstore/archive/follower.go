@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -242,7 +240,7 @@ func (f *Follower) repair(ctx context.Context, dir storage.Store, suspects []str
 	if err != nil {
 		return false, err
 	}
-	return f.manifest.digest() != before, f.noteDamage(ctx, suspects, slices.Collect(maps.Keys(lost)))
+	return f.manifest.digest() != before, f.noteDamage(ctx, suspects, blamed(lost.err()))
 }
 
 // extendOnly archives what is new, and leaves the erasures to a later run.
@@ -250,11 +248,7 @@ func (f *Follower) extendOnly(ctx context.Context, dir storage.Store, advance fu
 	if err := f.reload(dir); err != nil {
 		return err
 	}
-	if _, err := f.source.Seal(ctx); err != nil {
-		return err
-	}
-	_, err := f.manifest.extend(ctx, f.source, dir, f.manifest.lastFormat(), advance)
-	return err
+	return f.manifest.catchUp(ctx, f.source, dir, advance)
 }
 
 // resume reloads the changed parts of the manifest, and records in the log any files that it may not know about. It

@@ -31,20 +31,32 @@ type request struct {
 	// dropped. A search may no longer find them, because their archive files may lose the key and headers before this
 	// request is planned.
 	Selected []eventstore.MessageID
+	Residues []erasure.Residue // the keys, offsets and producers of the messages, for the same reason
 
 	plan    *ErasurePlan
 	planned []eventstore.MessageID // the messages to erase, in ascending order
 	left    Leftovers
+	damage  error                       // the damaged files that may hold something to erase
+	save    func(context.Context) error // stores Selected and Residues for the next attempt; may be nil
 }
 
 const requestsSQL = `-- archive.requests
-select x.id, x.selection, x.last_position, x.actor, x.reason, x.due_at <= clock_timestamp(), x.due_at, x.selected
+select x.id, x.selection, x.last_position, x.actor, x.reason, x.due_at <= clock_timestamp(), x.due_at, x.selected, x.residues
 from leat.archive_erasures x
 order by x.id`
+
+const saveRequestSQL = `-- archive.saveRequest
+update leat.archive_erasures set selected = array(select distinct unnest(selected || $2::bigint[])), residues = $3 where id = $1`
 
 func (f *Follower) requests(ctx context.Context) ([]*request, error) {
 	rows, _ := f.pool.Query(ctx, requestsSQL)
 	requests, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[request])
+	for _, r := range requests {
+		r.save = func(ctx context.Context) error {
+			_, err := f.pool.Exec(ctx, saveRequestSQL, r.ID, orZero(r.plan).selected, r.Residues)
+			return eventstore.FromPg(err)
+		}
+	}
 	return requests, eventstore.FromPg(err)
 }
 

@@ -260,26 +260,34 @@ func AddIndexes(ctx context.Context, location string, progress func(done, end ev
 		return all, 0, err
 	}
 	err = edit(ctx, nil, location, func(dir storage.Store, m *Manifest) error {
-		for i := range m.Files {
-			f := &m.Files[i]
-			x, err := f.readIndex(dir)
-			switch summary := f.readSummary(); {
-			case err != nil || ctx.Err() != nil:
-				return cmp.Or(err, ctx.Err())
-			case x == nil || !x.detailed():
-				err = f.withVerified(dir, func(file io.ReaderAt) error { return f.writeIndex(dir, file) })
-				added++
-			case summary == nil || summary.detailed() != x.summary().detailed(): // an older release dropped the summary from the manifest, or a run was interrupted
-				f.Index = base64.StdEncoding.EncodeToString(f.bind(x.summary()))
-				added++
-			}
-			if err != nil {
-				return err
-			}
-			progress(f.To, m.last())
-		}
+		var damage damageList
+		added, err = m.addIndexes(ctx, dir, &damage, progress)
 		all = *m
-		return m.save(dir)
+		return cmp.Or(err, damage.err())
 	})
 	return all, added, err
+}
+
+// addIndexes is AddIndexes for a locked archive. It adds the files that it cannot read to a list.
+func (m *Manifest) addIndexes(ctx context.Context, dir storage.Store, damage *damageList, progress func(done, end eventstore.Position)) (added int, err error) {
+	for i := range m.Files {
+		f := &m.Files[i]
+		x, err := f.readIndex(dir)
+		switch summary := f.readSummary(); {
+		case err != nil || ctx.Err() != nil:
+			return added, cmp.Or(err, ctx.Err())
+		case x == nil || !x.detailed():
+			if err = f.withVerified(dir, func(file io.ReaderAt) error { return f.writeIndex(dir, file) }); err == nil {
+				added++
+			}
+		case summary == nil || summary.detailed() != x.summary().detailed(): // an older release dropped the summary from the manifest, or a run was interrupted
+			f.Index = base64.StdEncoding.EncodeToString(f.bind(x.summary()))
+			added++
+		}
+		if err := damage.absorb(ctx, err); err != nil {
+			return added, err
+		}
+		progress(f.To, m.last())
+	}
+	return added, m.save(dir)
 }

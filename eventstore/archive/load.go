@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
@@ -35,7 +36,7 @@ func (r *Restore) begin(ctx context.Context, tx pgx.Tx) error {
 	switch err := tx.QueryRow(ctx, targetSQL).Scan(&reserved, &filled, &served); {
 	case err != nil:
 		return err
-	case reserved != nil && *reserved == r.manifest.digest():
+	case reserved != nil && *reserved == r.identity():
 		return nil
 	case reserved != nil:
 		return errors.New("the database holds an unfinished restore of other archive files: finish that one, or use a new database")
@@ -44,7 +45,7 @@ func (r *Restore) begin(ctx context.Context, tx pgx.Tx) error {
 	case served:
 		return errors.New("a broker is running on the database: stop it first")
 	}
-	if _, err := tx.Exec(ctx, beginRestoreSQL, r.manifest.digest()); err != nil {
+	if _, err := tx.Exec(ctx, beginRestoreSQL, r.identity()); err != nil {
 		return err
 	}
 	return r.partition(ctx, tx)
@@ -74,13 +75,21 @@ func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
 	if end > 0 {
 		batch.Queue(addPartitionSQL, 0, end)
 	}
-	made := 0
+	ends := []eventstore.Position{end}
 	for _, f := range files {
 		// Partitions get larger as their number grows, as in leat_core.partition_size. Otherwise this transaction would
 		// create so many that it runs out of locks.
-		if f.To-end >= partitionSize<<min(made/16, 8) || f.kept() {
-			batch.Queue(addPartitionSQL, end, f.To)
-			end, made = f.To, made+1
+		if f.To-ends[len(ends)-1] >= partitionSize<<min((len(ends)-1)/16, 8) || f.kept() {
+			ends = append(ends, f.To)
+		}
+	}
+	for _, gap := range r.gaps { // openGaps drops these partitions
+		ends = append(ends, gap[0]-1, gap[1])
+	}
+	for _, next := range slices.Sorted(slices.Values(ends)) {
+		if next > end {
+			batch.Queue(addPartitionSQL, end, next)
+			end = next
 		}
 	}
 	last := r.manifest.end().Seal
@@ -145,13 +154,17 @@ func (r *Restore) encode(ctx context.Context, loaded eventstore.Position, chunks
 			return ctx.Err()
 		}
 	}
-	for _, f := range r.manifest.Files {
+	for _, f := range r.readable {
 		if f.To <= loaded {
 			done += f.Events
 			continue
 		}
 		last := f.From - 1
-		err := f.each(r.dir, func(e *wire.Event, _ []byte) error {
+		channelOf, err := r.channelsOf(&f)
+		if err != nil {
+			return err
+		}
+		err = f.each(r.dir, func(e *wire.Event, _ []byte) error {
 			if e.Position <= last || e.Position > f.To {
 				return fmt.Errorf("%s has position %d out of order", f.Name, e.Position)
 			}
@@ -159,7 +172,7 @@ func (r *Restore) encode(ctx context.Context, loaded eventstore.Position, chunks
 				return nil
 			}
 			e.Kind = currentKind(e)
-			if rows.add(e, orZero(r.survey.channelOf(e)).id); len(rows.b) < chunkBytes {
+			if rows.add(e, channelOf(e)); len(rows.b) < chunkBytes {
 				return nil
 			}
 			return flush()

@@ -13,11 +13,12 @@ import (
 )
 
 // LogID returns the ID of the archived log, as a restore would find it. It is "" if the archive lacks the first channel,
-// because retention of 1.0.0 or earlier had dropped its declaration.
+// because retention of 1.0.0 or earlier had dropped its declaration, or because that is in a damaged file.
 func (r *Reader) LogID(ctx context.Context) (id eventstore.LogID, err error) {
+	ctx, skipped := SkipDamaged(ctx)
 	err = r.Read(ctx, func(s *Snapshot) error {
 		return s.each(search{high: s.Last, may: func(k *keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
-			id = logIDIn(e, s.First == 1)
+			id = logIDIn(e, s.First == 1 && skipped() == nil)
 			return id == "", nil
 		})
 	})

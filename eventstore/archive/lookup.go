@@ -125,12 +125,18 @@ func (s *Snapshot) arrivals(channels []string, key *string, low, high eventstore
 // is none.
 func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (eventstore.Position, error) {
 	first := max(low, high+1)
-	err := s.each(search{low: low, high: high, may: func(k *keys) bool { return k.Latest >= at.UnixMicro() }}, func(e *wire.Event) (bool, error) {
-		if e.At.Before(at) {
-			return true, nil
+	q := search{low: low, high: high, may: func(k *keys) bool { return k.Latest >= at.UnixMicro() }}
+	err := s.eachBlock(q, func(f *indexedFile, x *index, n int) (bool, error) {
+		if b := &x.Blocks[n]; b.First >= low && !time.UnixMicro(b.Earliest).Before(at) { // the index suffices, so the file may be damaged
+			first = b.First
+			return false, nil
 		}
-		first = e.Position
-		return false, nil
+		events, err := s.block(f, x, n)
+		i := slices.IndexFunc(events, func(e *wire.Event) bool { return e.Position >= low && e.Position <= high && !e.At.Before(at) })
+		if i >= 0 {
+			first = events[i].Position
+		}
+		return i < 0, err
 	})
 	return first, err
 }
@@ -172,21 +178,18 @@ func (s *Snapshot) ChannelNames() (names []string, err error) {
 	listed, hashes := map[string]bool{}, map[int64]bool{}
 	declares := func(r [2]int64) bool { return r[1] != channelKey("") }
 	// unknown reports whether a range of name hashes may include a channel not seen yet, because it was declared before
-	// the archive begins.
-	unknown := func(r [2]int64) bool { return s.First > 1 && (r[0] != r[1] || !hashes[r[0]]) }
+	// the archive begins, or in a skipped file.
+	whole := s.First <= 1
+	unknown := func(r [2]int64) bool { return !whole && (r[0] != r[1] || !hashes[r[0]]) }
 	for _, f := range s.files {
-		if f.summary.Load() == nil {
-			if _, err := s.index(f); err != nil {
-				return nil, err
-			}
-		}
-		if k := f.summary.Load(); !slices.ContainsFunc(k.Settings, declares) && !slices.ContainsFunc(k.Arrivals, unknown) {
+		if k := f.summary.Load(); k != nil && !slices.ContainsFunc(k.Settings, declares) && !slices.ContainsFunc(k.Arrivals, unknown) {
 			continue
 		}
 		x, err := s.index(f)
 		if err != nil {
 			return nil, err
 		}
+		whole = whole && x.Chunks != nil
 		for _, name := range x.Channels {
 			if !listed[name] {
 				names, listed[name], hashes[channelKey(name)] = append(names, name), true, true

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -19,7 +20,7 @@ func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
 	if err != nil {
 		return 0, time.Time{}, err
 	}
-	at := time.UnixMicro(x.summary().Latest)
+	at := time.UnixMicro(cmp.Or(f.summary.Load(), x.summary()).Latest)
 	if f.Seal == f.To+1 { // log.sealed directly follows the file, so no transaction continues past its end
 		return s.Last, at, nil
 	}

@@ -28,7 +28,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 			err = unlessMissing(err)
 		}
 		if err != nil {
-			return nil, s.failed(err)
+			return nil, s.skip(s.files[n], err)
 		}
 		size := 0
 		for i := range t.Segments {

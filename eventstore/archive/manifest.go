@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"syscall"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
@@ -119,20 +118,19 @@ func open(dir storage.Store) (Manifest, error) {
 
 // checkSizes compares the manifest with a listing.
 func (m *Manifest) checkSizes(dir storage.Store, sizes map[string]int64) error {
+	var damage damageList
 	for i := range m.Files {
 		f := &m.Files[i]
 		if _, found := sizes[f.treeName()]; found {
 			f.Tree = true // restore the flag, which older releases drop when they save the manifest
 		}
-		size, found := sizes[f.Name]
-		if !found {
-			return f.blame(fmt.Errorf("a file of the manifest is not there: %s: %w", dir.Path(f.Name), syscall.ENOENT))
-		}
-		if size != f.Size {
-			return f.blame(fmt.Errorf("%s has %d bytes, and the manifest says %d: it was cut, or changed", dir.Path(f.Name), size, f.Size))
+		if size, found := sizes[f.Name]; !found {
+			damage.add(f.blame(fmt.Errorf("a file of the manifest is not there: %s", dir.Path(f.Name))))
+		} else if size != f.Size {
+			damage.add(f.blame(fmt.Errorf("%s has %d bytes, and the manifest says %d: it was cut, or changed", dir.Path(f.Name), size, f.Size)))
 		}
 	}
-	return nil
+	return damage.err()
 }
 
 func (m *Manifest) check() error {

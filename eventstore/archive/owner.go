@@ -135,7 +135,7 @@ func (w *session) checkErasures(ctx context.Context) error {
 		return nil
 	}
 	erased := newErased()
-	if err := w.read(ctx, erased.read); err != nil {
+	if _, err := w.readIntact(ctx, erased.read); err != nil { // retention does not trust a damaged file anyway
 		return err
 	}
 	found, err := erased.revivedIn(ctx, log)

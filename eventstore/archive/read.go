@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"leat/eventstore"
@@ -15,31 +14,15 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Read visits the events from position first to position last, each with its line. 0 means no
-// bound. Read checks the digest of a file before it visits the events of the file.
-func Read(dir string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
-	store, m, err := openNonEmpty(context.Background(), dir)
-	if _, one := errors.AsType[*fileError](err); one { // tolerate missing files outside the requested range
-		err = m.checkRange(store, first, last)
-	}
+// Read visits the events from position first to position last, each with its line. 0 means no bound. Read checks the
+// digest of a file before it visits the events of the file. It stops at a damaged file with ArchiveDamaged, whose field
+// First says where to continue.
+func Read(location string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
+	ctx := context.Background()
+	dir, m, damage, err := openDamaged(ctx, location)
 	if err != nil {
 		return err
 	}
-	return m.read(store, first, last, visit)
-}
-
-// checkRange checks that each archive file with events between positions first and last exists and has the size
-// recorded in the manifest. If last is 0, there is no upper bound.
-func (m *Manifest) checkRange(dir storage.Store, first, last eventstore.Position) error {
-	sizes, err := dir.List()
-	if err != nil {
-		return err
-	}
-	part := Manifest{Files: slices.DeleteFunc(slices.Clone(m.Files), func(f File) bool { return f.To < first || last > 0 && f.From > last })}
-	return part.checkSizes(dir, sizes)
-}
-
-func (m *Manifest) read(dir storage.Store, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
 	if begin := m.Files[0].From; first > 0 && first < begin {
 		return fmt.Errorf("the archive begins at position %d", begin)
 	}
@@ -47,8 +30,12 @@ func (m *Manifest) read(dir storage.Store, first, last eventstore.Position, visi
 		if f.To < first || (last > 0 && f.From > last) {
 			continue
 		}
-		if err := f.verify(dir); err != nil {
+		if err := damage.absorb(ctx, f.verify(dir)); err != nil {
 			return err
+		} else if found := damage.of(&f); found != nil {
+			e := errDamaged(found)
+			e.First = f.To + 1
+			return e
 		}
 		err := f.each(dir, func(e *wire.Event, line []byte) error {
 			if e.Position < first || (last > 0 && e.Position > last) {
@@ -86,20 +73,17 @@ func Reach(ctx context.Context, dir string) error {
 	return err
 }
 
-// openNonEmpty opens the archive at a location and reads its manifest. It fails if the manifest lists no files.
-func openNonEmpty(ctx context.Context, location string) (dir storage.Store, m Manifest, err error) {
-	if dir, err = storage.At(ctx, location); err == nil {
-		m, err = filled(dir)
+// openDamaged reads the manifest of the archive at a location, and lists the files that are missing or have the wrong size.
+// It fails if the manifest lists no files.
+func openDamaged(ctx context.Context, location string) (dir storage.Store, m Manifest, damage *damageList, err error) {
+	if dir, err = storage.At(ctx, location); err != nil {
+		return nil, m, nil, err
 	}
-	return dir, m, err
-}
-
-func filled(dir storage.Store) (Manifest, error) {
-	m, err := open(dir)
-	if err == nil && len(m.Files) == 0 {
+	if m, err = open(dir); err == nil && len(m.Files) == 0 {
 		err = fmt.Errorf("there is no archive in %s: it has no %s that names a file", dir, manifestName)
 	}
-	return m, err
+	damage = new(damageList)
+	return dir, m, damage, damage.absorb(ctx, err)
 }
 
 // currentKind returns today's name of an event's kind. Format 1 had other names for some.

@@ -132,6 +132,9 @@ func unreadable(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+	if damage := new(damageList); damage.absorb(ctx, err) == nil {
+		return damage.err()
+	}
 	return eventstore.NewError(eventstore.Internal, "The archive cannot be read: %v.", err)
 }
 
@@ -188,9 +191,10 @@ func (r *Reader) view(ctx context.Context, m *Manifest) *Snapshot {
 		files[i].summary.Store(f.readSummary())
 	}
 	r.files = files
+	skipped, _ := ctx.Value(damageKey{}).(*damageList)
 	return &Snapshot{
 		First: m.completeFrom(), Last: m.last(), Erased: m.Erased, erasing: m.Erasing,
-		ctx: ctx, dir: countingStore{r.dir.With(ctx), &r.bytes}, files: files, reader: r,
+		ctx: ctx, dir: countingStore{r.dir.With(ctx), &r.bytes}, files: files, reader: r, skipped: skipped,
 		channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
 	}
 }

@@ -24,6 +24,9 @@ type RestoreConfig struct {
 	// Reseal accepts events that do not match their seals (digests in the log's hash chain). The seals from the first
 	// mismatch on are dropped.
 	Reseal bool
+	// SkipDamaged goes on without the events of damaged files. Their positions become a gap of the log, and the seals from
+	// the first damaged file on are dropped.
+	SkipDamaged bool
 	// PseudonymKey is the key in leat.pseudonym_key of the original database. With it, the restored one still recognizes
 	// erased routing keys and producers. Default: a new key.
 	PseudonymKey []byte
@@ -38,6 +41,8 @@ type Restored struct {
 	At    time.Time           `json:"at"`    // time of the last restored event
 	Epoch eventstore.Position `json:"epoch"` // the new epoch of all streams
 	Notes []string            `json:"notes"` // what is missing, or has to be set again
+	// The first and last positions of the ranges that the log lacks, because their files were damaged.
+	Missing [][2]eventstore.Position `json:"missing,omitempty"`
 }
 
 // Restore fills the log of an empty database from an archive.
@@ -52,6 +57,11 @@ type Restore struct {
 	refuted  []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
 	verified Verified
 
+	damage   *damageList
+	readable []File                   // the files to load; those with a damaged tree file are marked as having none
+	gaps     [][2]eventstore.Position // the ranges without events, with both ends
+	sealed   []*channel               // the channels that the tree files name
+
 	pool   *pgxpool.Pool
 	result Restored
 }
@@ -62,7 +72,7 @@ func NewRestore(ctx context.Context, config RestoreConfig) (r *Restore, err erro
 		config.Progress = func(string, int64, int64) {}
 	}
 	r = &Restore{config: config}
-	if r.dir, r.manifest, err = openNonEmpty(ctx, config.Dir); err != nil {
+	if r.dir, r.manifest, r.damage, err = openDamaged(ctx, config.Dir); err != nil {
 		return nil, err
 	}
 	r.result.From = r.manifest.completeFrom()
@@ -75,11 +85,14 @@ func NewRestore(ctx context.Context, config RestoreConfig) (r *Restore, err erro
 		}
 		r.events += f.Events
 	}
-	r.survey, err = surveyOf(ctx, r.dir, &r.manifest, func(done int64) { config.Progress("checking files", done, r.events) })
+	if err := r.checkFiles(ctx); err != nil {
+		return nil, err
+	}
+	r.survey, err = surveyOf(ctx, r.dir, r.readable, r.result.From, func(done int64) { config.Progress("reading channels", done, r.events) })
 	if err != nil {
 		return nil, err
 	}
-	if err := r.survey.identifyAll(r.dir, &r.manifest); err != nil {
+	if err := r.survey.identifyAll(r.dir, r.readable); err != nil {
 		return nil, err
 	}
 	r.guessed = r.survey.guess()
@@ -153,7 +166,7 @@ func (r *Restore) settle(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, `alter table leat.events disable trigger append_only; analyze leat.events`); err != nil {
 		return err
 	}
-	for _, part := range []func(context.Context, pgx.Tx) error{r.loadTree, r.verify, r.cut, r.anchor} {
+	for _, part := range []func(context.Context, pgx.Tx) error{r.loadTree, r.verify, r.cut, r.anchor, r.openGaps} {
 		if err := part(ctx, tx); err != nil {
 			return err
 		}

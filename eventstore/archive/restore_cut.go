@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -136,9 +137,8 @@ order by e.position
 limit 1
 returning event`
 
-// inferCatalogSQL writes a catalog snapshot for a log in which an earlier release dropped channel declarations without
-// leaving one. It lists the channels that the remaining events mention, and infers their kinds from those events.
-const inferCatalogSQL = `-- archive.inferCatalog
+// inferredChannelsSQL lists the given channels, and infers their kinds from the events that mention them.
+const inferredChannelsSQL = `
 with named as (
     select u.name, case when u.id = 0 then (select e.channel_id from leat.events e where e.position = u.first) else u.id end as id
     from unnest($2::text[], $3::integer[], $4::bigint[]) u (name, id, first)
@@ -159,7 +159,11 @@ with named as (
     from leat.events e, cast(e.data ->> 'dead_letter_to' as integer) t (id)
     where e.kind in ('channel.declared', 'channel.altered') and t.id is not null
       and not exists (select from named n where n.id = t.id) and not exists (select from used u where u.id = t.id and u.declared)
-)
+)`
+
+// inferCatalogSQL writes a catalog snapshot for a log in which an earlier release dropped channel declarations without
+// leaving one.
+const inferCatalogSQL = `-- archive.inferCatalog` + inferredChannelsSQL + `
 select coalesce(string_agg(format('%s (%s)', c.name, c.kind), ', ' order by c.name), 'none'),
        leat_core.append('catalog.snapshot', null, 'leat', null, jsonb_build_object(
            'version', 1, 'as_of', $1::bigint - 1, 'table', 'channels', 'last_channel', max(c.id),
@@ -190,9 +194,20 @@ func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
 	}
 	r.notef("The archive begins at position %d. Retention had dropped the earlier history.", from)
 	var known bool
-	if err := tx.QueryRow(ctx, hasSnapshotSQL, from).Scan(&known); err != nil || known {
+	if err := tx.QueryRow(ctx, hasSnapshotSQL, from).Scan(&known); err != nil || known || len(r.gaps) > 0 { // openGaps infers the catalog too
 		return err
 	}
+	var list string
+	if err := tx.QueryRow(ctx, inferCatalogSQL, r.undeclared(from)...).Scan(&list, nil); err != nil {
+		return err
+	}
+	r.notef("Channels, links, users, relays and schedules declared before position %d are missing. "+
+		"These channels were inferred from their events, and have default policies: %s.", from, list)
+	return nil
+}
+
+// undeclared returns the parameters of inferredChannelsSQL, for a snapshot of the catalog before a position.
+func (r *Restore) undeclared(before eventstore.Position) []any {
 	guessed := map[eventstore.ChannelID]bool{}
 	for _, g := range r.guessed {
 		guessed[g.ID] = true
@@ -201,20 +216,14 @@ func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
 		names  []string
 		ids    []eventstore.ChannelID
 		firsts []eventstore.Position
-		list   string
 	)
-	for _, c := range r.survey.channels {
-		if id := c.id; c.declared == 0 {
+	for _, c := range slices.Concat(r.survey.channels, r.sealed) {
+		if id := c.id; c.declared == 0 && (len(r.gaps) == 0 || c.first <= r.result.To) {
 			if guessed[id] {
 				id = 0 // treat a guessed channel ID as unknown, because verification may have corrected it
 			}
 			names, ids, firsts = append(names, c.name), append(ids, id), append(firsts, c.first)
 		}
 	}
-	if err := tx.QueryRow(ctx, inferCatalogSQL, from, names, ids, firsts).Scan(&list, nil); err != nil {
-		return err
-	}
-	r.notef("Channels, links, users, relays and schedules declared before position %d are missing. "+
-		"These channels were inferred from their events, and have default policies: %s.", from, list)
-	return nil
+	return []any{before, names, ids, firsts}
 }

@@ -13,7 +13,7 @@ const lastTimeSQL = `-- archive.lastTime
 select max(e.at) from (select e.at from leat.events e where e.position <= $1 order by e.position desc limit 100000) e`
 
 const beginEpochSQL = `-- archive.beginEpoch
-select (leat_core.begin_epoch($1, jsonb_build_object('archive', $2::text)) ->> 'epoch')::bigint`
+select (leat_core.begin_epoch($1, jsonb_strip_nulls(jsonb_build_object('archive', $2::text, 'missing', $3::jsonb))) ->> 'epoch')::bigint`
 
 // missingSQL lists what the restore could not bring back, such as passwords. Each row is a note for the operator, with
 // the names that it concerns.
@@ -59,11 +59,15 @@ func (r *Restore) finish(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	r.result.At = r.result.At.UTC()
+	missing, err := r.finishGaps(ctx, tx)
+	if err != nil {
+		return err
+	}
 	batch := &pgx.Batch{}
 	batch.Queue(`select leat_core.restore_log_identity()`)
 	batch.Queue(`delete from leat.home`)
 	batch.Queue(`select leat_core.notice_restore(true)`) // records the identity of this database
-	batch.Queue(beginEpochSQL, r.result.At, r.manifest.digest()).QueryRow(func(row pgx.Row) error { return row.Scan(&r.result.Epoch) })
+	batch.Queue(beginEpochSQL, r.result.At, r.manifest.digest(), missing).QueryRow(func(row pgx.Row) error { return row.Scan(&r.result.Epoch) })
 	batch.Queue(finishErasuresSQL)
 	batch.Queue(missingSQL).Query(func(rows pgx.Rows) (err error) {
 		r.result.Notes, err = pgx.AppendRows(r.result.Notes, rows, pgx.RowTo[string])

@@ -27,6 +27,7 @@ type survey struct {
 	keptBelow eventstore.Position
 	earlier   map[string][]*channel
 
+	first   eventstore.Position // the first event that was read
 	format  int                 // storage format 1 or 2, inferred from the first channel settings; 0: unknown
 	current eventstore.Position // from this position on, no seal (log digest) uses storage format 1; 0: unknown
 }
@@ -52,19 +53,19 @@ type clues struct {
 	Rows     json.RawMessage      `json:"rows"`
 }
 
-// surveyOf verifies the checksums of all files, and reads the events that are not about messages.
-func surveyOf(ctx context.Context, dir storage.Store, m *Manifest, progress func(events int64)) (*survey, error) {
+// surveyOf reads the events that are not about messages from verified files. The archive is complete from begin on.
+func surveyOf(ctx context.Context, dir storage.Store, files []File, begin eventstore.Position, progress func(events int64)) (*survey, error) {
 	s := &survey{byName: map[string][]*channel{}, strays: map[eventstore.Position]*channel{}, relays: map[string]*channel{}}
-	begin, done := m.completeFrom(), int64(0)
-	if m.Files[0].kept() {
+	if files[0].kept() {
 		s.keptBelow, s.earlier = begin, map[string][]*channel{}
 	}
-	for _, f := range m.Files {
-		if err := cmp.Or(ctx.Err(), f.verify(dir)); err != nil {
+	whole, next, done := begin == 1, eventstore.Position(1), int64(0)
+	for _, f := range files {
+		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
 		reader := f.Format.codec()
-		if f.Format == NDJSON && begin == 1 { // skip messages only in a complete log; otherwise one may be the only trace of a channel
+		if whole, next = whole && f.From == next, f.To+1; whole && f.Format == NDJSON { // elsewhere, a message may be the only trace of a channel
 			reader = ndjsonCodec{skip: aboutMessages}
 		}
 		file, err := dir.Open(f.Name, f.Size)
@@ -90,6 +91,7 @@ func aboutMessages(line []byte) bool {
 
 func (s *survey) note(e *wire.Event, begin eventstore.Position) error {
 	kind := eventstore.Kind(e.Kind)
+	s.first = cmp.Or(s.first, e.Position)
 	own := s.named(e.Channel, e.Position, kind == eventstore.ChannelDeclared)
 	subject, _, _ := strings.Cut(e.Kind, ".")
 	if len(e.Data) == 0 || kind != eventstore.LogRestored && !slices.Contains([]string{"channel", "link", "relay", "catalog"}, subject) {

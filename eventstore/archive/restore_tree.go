@@ -19,9 +19,9 @@ insert into leat.log_origin (origin, restored) values ($1, -1)`
 // loadTree stores the Merkle tree segments of all files. The seals (log digests) of this release cannot be verified
 // without them.
 func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
-	var origin string
-	for i := range r.manifest.Files {
-		t, _, err := r.manifest.Files[i].openTree(r.dir)
+	origin, named := "", map[eventstore.ChannelID]bool{}
+	for i := range r.readable {
+		t, _, err := r.readable[i].openTree(r.dir)
 		if err != nil {
 			return err
 		}
@@ -31,6 +31,11 @@ func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 			r.seals = append(r.seals, seal)
 		}
 		for _, s := range t.Segments {
+			for id, name := range s.Channels {
+				if len(r.gaps) > 0 && !named[id] {
+					named[id], r.sealed = true, append(r.sealed, &channel{name: name, id: id, first: s.To})
+				}
+			}
 			if err := eventstore.ImportSegmentTx(ctx, tx, &s); err != nil {
 				return err
 			}
@@ -58,31 +63,32 @@ func (r *Restore) dropSegments(ctx context.Context, tx pgx.Tx, from eventstore.P
 }
 
 // identifyAll assigns the channel IDs that are recorded only in the tree files.
-func (s *survey) identifyAll(dir storage.Store, m *Manifest) error {
-	for i := range m.Files {
-		_, open, err := m.Files[i].openTree(dir)
+func (s *survey) identifyAll(dir storage.Store, files []File) error {
+	for i := range files {
+		_, open, err := files[i].openTree(dir)
 		if err != nil {
 			return err
 		}
-		s.identify(open)
+		for _, c := range s.channels {
+			if c.id == 0 {
+				c.id = channelID(open.At(c.first), c.name)
+			}
+		}
 	}
 	return nil
 }
 
-func (s *survey) identify(open tree.Segments) {
-	for _, c := range s.channels {
-		segment := open.At(c.first)
-		if c.id != 0 || segment == nil {
-			continue
-		}
-		var ids []eventstore.ChannelID
-		for id, name := range segment.Channels {
-			if name == c.name {
-				ids = append(ids, id)
-			}
-		}
-		if len(ids) == 1 {
-			c.id = ids[0]
+// channelID returns the ID that a Merkle tree segment has for a channel name, or 0 if it has none or several.
+func channelID(segment *tree.Segment, name string) (found eventstore.ChannelID) {
+	if segment == nil {
+		return 0
+	}
+	for id, other := range segment.Channels {
+		if other == name && found != 0 {
+			return 0
+		} else if other == name {
+			found = id
 		}
 	}
+	return found
 }

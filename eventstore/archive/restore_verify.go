@@ -30,8 +30,12 @@ where e.channel_id is null and e.message_ids is not null and e.kind = 'log.seale
 
 // verifyFiles fails if Verify does, unless Reseal is set.
 func (r *Restore) verifyFiles(ctx context.Context) error {
-	v := newVerifier(VerifyConfig{}, r.dir, &r.manifest, func(done int64) { r.config.Progress("verifying files", done, r.events) })
-	switch err := v.run(ctx); {
+	v := newVerifier(VerifyConfig{}, r.dir, &r.manifest, r.damage, func(done int64) { r.config.Progress("verifying files", done, r.events) })
+	err := v.run(ctx)
+	r.findGaps(ctx, v)
+	switch {
+	case r.damage.err() != nil && !r.config.SkipDamaged: // a file has changed since checkFiles
+		return r.damage.err()
 	case err == nil || ctx.Err() != nil:
 		r.verified = v.result
 		return ctx.Err()
@@ -54,6 +58,9 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 	}
 	if files := r.verified.UncheckedReceipts; len(files) > 0 {
 		r.notef("Only receipts confirm the erasures in %s, and a restore does not check them. Run leat verify --archive with --key.", strings.Join(files, ", "))
+	}
+	if r.damage.err() != nil {
+		return r.unseal(ctx, tx)
 	}
 	faults, err := r.faults(ctx, tx)
 	if first := r.manifest.Files[0]; err == nil && first.kept() {

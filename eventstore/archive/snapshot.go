@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"slices"
 
 	"leat/eventstore"
@@ -22,7 +24,8 @@ type Snapshot struct {
 	dir     countingStore
 	files   []*indexedFile
 	reader  *Reader
-	failure error // the most recent read error
+	failure error       // the most recent read error
+	skipped *damageList // nil: a damaged file is an error; see SkipDamaged
 
 	erasing []eventstore.MessageID // messages of an unfinished erasure; see Manifest.Erasing
 
@@ -112,12 +115,30 @@ func (s *Snapshot) failed(err error) error {
 	return err
 }
 
+// skip returns nil if the snapshot may go on after a read error in a file, and otherwise records and returns the error.
+func (s *Snapshot) skip(f *indexedFile, failure error) error {
+	if failure = f.blame(failure); s.skipped == nil {
+		return s.failed(failure)
+	}
+	if errors.Is(failure, fs.ErrNotExist) && s.skipped.of(&f.File) == nil { // an erasure may have replaced the file, which is no damage
+		m, err := readManifest(s.dir)
+		if err != nil || !slices.ContainsFunc(m.Files, func(listed File) bool { return listed.Name == f.Name }) {
+			return s.failed(cmp.Or(err, failure))
+		}
+	}
+	return s.failed(s.skipped.absorb(s.ctx, failure))
+}
+
+// index returns the index of a file. That of a skipped file is empty.
 func (s *Snapshot) index(f *indexedFile) (*index, error) {
 	if x := f.index.Load(); x != nil {
 		return x, nil
 	}
 	x, err := f.readIndex(s.dir)
 	if err = cmp.Or(err, s.ctx.Err()); err == nil && (x == nil || s.reader.erasing && !x.detailed()) {
+		if s.skipped != nil && s.skipped.of(&f.File) != nil { // do not download a damaged file for each lookup
+			return &index{}, nil
+		}
 		s.dir.bytes.Add(f.Size)
 		err = f.withVerified(s.dir, func(file io.ReaderAt) (err error) {
 			if x, err = f.buildIndex(file); err != nil {
@@ -127,7 +148,7 @@ func (s *Snapshot) index(f *indexedFile) (*index, error) {
 		})
 	}
 	if err != nil {
-		return nil, s.failed(err)
+		return &index{}, s.skip(f, err)
 	}
 	if s.reader.indexed.Load() > maxCachedBlocks {
 		s.reader.forgetIndexes(s.files)
@@ -141,13 +162,13 @@ func (s *Snapshot) index(f *indexedFile) (*index, error) {
 }
 
 func (s *Snapshot) block(f *indexedFile, x *index, n int) ([]*wire.Event, error) {
-	if events, found := s.reader.blocks.get(fragment{f, n}); found {
+	if events, found := s.reader.blocks.get(fragment{f, n}); found || n >= len(x.Blocks) {
 		return events, nil
 	}
 	b, c := &x.Blocks[n], &s.cursor
 	if c.fragment != (fragment{f, b.Chunk}) || c.passed > b.Skip {
 		if err := s.openCursor(f, x, b.Chunk); err != nil {
-			return nil, s.failed(f.blame(err))
+			return nil, s.skip(f, err)
 		}
 	}
 	var (
@@ -166,7 +187,7 @@ func (s *Snapshot) block(f *indexedFile, x *index, n int) ([]*wire.Event, error)
 	}
 	if err != nil {
 		s.closeCursor()
-		return nil, s.failed(f.blame(fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err)))
+		return nil, s.skip(f, fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err))
 	}
 	s.reader.blocks.put(fragment{f, n}, events, size, keptEventBytes)
 	return events, nil

@@ -38,6 +38,10 @@ type Verified struct {
 	UncheckedReceipts []string `json:"uncheckedReceipts,omitempty"`
 	// The number of message.erased events after the given checkpoint; nil if none was given.
 	ErasuresSince *int `json:"erasuresSinceCheckpoint,omitempty"`
+	// Files whose index is missing or damaged. That loses nothing, but makes lookups read the whole file.
+	Unindexed []string `json:"unindexed,omitempty"`
+	// The first and last positions of the ranges that a restore of this log had to go on without.
+	Missing [][2]eventstore.Position `json:"missing,omitempty"`
 }
 
 // verifier reads the files in order, and computes the Merkle tree from their events.
@@ -46,9 +50,12 @@ type verifier struct {
 	dir      storage.Store
 	manifest Manifest
 	result   Verified
+	damage   *damageList // the files that are left out
 
 	progress func(events int64)
 	doubt    eventstore.Position // after an error: the archive is unverified from here on
+
+	damagedTo eventstore.Position // the end of the last damaged file so far
 
 	last     tree.Stored         // the last Merkle tree segment read so far
 	treeFrom eventstore.Position // where the Merkle tree starts; older releases sealed the events before it
@@ -61,24 +68,34 @@ type verifier struct {
 	records
 }
 
-// Verify checks an archive without a broker or a database. Its errors name the file.
+// Verify checks an archive without a broker or a database. Its errors name the file. It checks the rest of an archive
+// with damaged files, and returns ArchiveDamaged if it finds no other fault.
 func Verify(ctx context.Context, config VerifyConfig) (Verified, error) {
-	dir, m, err := openNonEmpty(ctx, config.Dir)
+	dir, m, damage, err := openDamaged(ctx, config.Dir)
 	if err != nil {
 		return Verified{}, err
 	}
-	v := newVerifier(config, dir, &m, func(int64) {})
+	v := newVerifier(config, dir, &m, damage, func(int64) {})
 	err = v.run(ctx)
 	for i := 0; err == nil && i < len(m.Files); i++ {
-		err = cmp.Or(ctx.Err(), m.Files[i].verifyIndex(dir))
+		if f, indexed := &m.Files[i], false; damage.of(f) == nil {
+			if indexed, err = f.verifyIndex(dir); !indexed && f.Index != "" {
+				v.result.Unindexed = append(v.result.Unindexed, f.Name)
+			}
+		}
+		err = cmp.Or(ctx.Err(), err)
 	}
-	return v.result, err
+	v.result.Missing = v.missing
+	if err == nil {
+		return v.result, damage.err()
+	}
+	return v.result, errors.Join(err, damage.err())
 }
 
-func newVerifier(config VerifyConfig, dir storage.Store, m *Manifest, progress func(events int64)) *verifier {
+func newVerifier(config VerifyConfig, dir storage.Store, m *Manifest, damage *damageList, progress func(events int64)) *verifier {
 	v := &verifier{
 		VerifyConfig: config, dir: dir, manifest: *m, result: Verified{Files: len(m.Files), From: m.completeFrom(), To: m.last()},
-		progress: progress, doubt: m.Files[0].From, treeFrom: math.MaxInt64,
+		damage: damage, progress: progress, doubt: m.Files[0].From, treeFrom: math.MaxInt64,
 		unsalted: map[int]bool{}, claims: map[int][]tree.Claim{}, records: newRecords(),
 	}
 	if config.Checkpoint != nil {
@@ -94,7 +111,11 @@ func (v *verifier) run(ctx context.Context) error {
 		}
 		v.progress(v.result.Events)
 	}
-	for _, check := range []func(context.Context) error{v.checkBegin, v.checkEnd, v.checkReceipts, v.checkClaims, v.checkChain} {
+	checks := []func(context.Context) error{v.checkBegin, v.checkEnd, v.checkReceipts, v.checkClaims, v.checkChain}
+	if v.damage.err() != nil { // the others need the seals and the log.dropped events of all files
+		checks = []func(context.Context) error{v.checkEnd, v.checkReceipts, v.checkClaims}
+	}
+	for _, check := range checks {
 		if err := check(ctx); err != nil {
 			return err
 		}
@@ -128,11 +149,14 @@ func (v *verifier) suspects(i int) string {
 
 func (v *verifier) file(ctx context.Context, i int) error {
 	f := &v.manifest.Files[i]
-	if err := f.verify(v.dir); err != nil {
-		return err
-	}
 	t, open, err := f.openTree(v.dir)
-	if err != nil {
+	if v.damage.of(f) == nil {
+		err = v.damage.absorb(ctx, cmp.Or(f.verify(v.dir), err))
+	}
+	if v.damage.of(f) != nil {
+		v.damagedTo = f.To
+		return nil
+	} else if err != nil {
 		return err
 	}
 	if len(open) > 0 {
@@ -172,7 +196,7 @@ func (v *verifier) event(i int, s *tree.Segment, e *wire.Event, line []byte) err
 		if index, _ := s.Index(e.Position); v.Checkpoint != nil && index >= v.Checkpoint.Size && e.Kind == string(eventstore.MessageErased) {
 			*v.result.ErasuresSince++
 		}
-	case e.Position >= v.treeFrom:
+	case e.Position >= v.treeFrom && (v.damagedTo == 0 || !v.manifest.Files[i].kept()): // a segment of kept events may begin in an earlier file
 		return errors.New("it is not in the Merkle tree (if an earlier release wrote the file, run leat archive with this one)")
 	default:
 		v.unsalted[i] = true
@@ -184,6 +208,11 @@ func (v *verifier) event(i int, s *tree.Segment, e *wire.Event, line []byte) err
 func (v *verifier) segment(i int, s *tree.Segment) error {
 	if s.Events() < s.Size-s.First && s.To >= v.result.From {
 		return v.changed(i, "events of the positions %d to %d are gone", s.From, s.To)
+	}
+	if v.last.To < v.damagedTo { // continue from the hashes that the segment has of the tree before it
+		v.last.Size = s.First
+		v.last.Root, _ = s.RootAt(s.First) // Follows reports an error
+		v.met = v.met || v.Checkpoint != nil && v.Checkpoint.Size < s.First
 	}
 	given, due := eventstore.Digest{}, v.Checkpoint != nil && !v.met && v.Checkpoint.Size <= s.Size
 	if due {
@@ -230,6 +259,7 @@ func (v *verifier) checkpoint(i int, s *tree.Segment) error {
 func (v *verifier) checkEnd(context.Context) error {
 	end := len(v.manifest.Files) - 1
 	switch {
+	case v.damagedTo == v.result.To:
 	case v.Keys != nil && (!v.signed || v.last.To != v.result.To):
 		return fmt.Errorf("no checkpoint that is signed with this key covers %s", v.suspects(end))
 	case v.Checkpoint != nil && !v.met:

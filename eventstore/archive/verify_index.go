@@ -11,14 +11,15 @@ import (
 )
 
 // verifyIndex builds the index of a file again, and compares it with what a reader would use. Anyone can give an index a
-// valid checksum, and a false one would hide events from traces and erasures.
-func (f *File) verifyIndex(dir storage.Store) error {
+// valid checksum, and a false one would hide events from traces and erasures. It reports whether the file has an
+// intact index.
+func (f *File) verifyIndex(dir storage.Store) (indexed bool, err error) {
 	stored, err := f.readIndex(dir)
 	summary := f.readSummary()
 	if err != nil || stored == nil && summary == nil {
-		return err
+		return false, err
 	}
-	return f.withVerified(dir, func(file io.ReaderAt) error {
+	return stored != nil, f.withVerified(dir, func(file io.ReaderAt) error {
 		built, err := f.buildIndex(file)
 		if err != nil {
 			return fmt.Errorf("index %s: %w", f.Name, err)

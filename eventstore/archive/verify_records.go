@@ -18,8 +18,9 @@ type records struct {
 	archived map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
 	noted    map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
 	drops    map[eventstore.Position]drop
-	dropped  eventstore.Position // the end of what retention has dropped
-	restored eventstore.Position // the last log.restored event
+	dropped  eventstore.Position      // the end of what retention has dropped
+	restored eventstore.Position      // the last log.restored event
+	missing  [][2]eventstore.Position // what restores have gone on without
 }
 
 // drop is the data of a log.dropped event.
@@ -53,7 +54,13 @@ func (r *records) note(e *wire.Event) (err error) {
 			r.drops[e.Position], r.dropped = d, max(r.dropped, d.To)
 		}
 	case eventstore.LogRestored:
-		r.restored = e.Position
+		var data struct {
+			Missing [][2]eventstore.Position `json:"missing"`
+		}
+		err = json.Unmarshal(e.Data, &data)
+		if r.restored = e.Position; data.Missing != nil { // it repeats the gaps of earlier restores
+			r.missing = data.Missing
+		}
 	default:
 		r.erasures.Note(e)
 		err = r.chain.Note(e)
@@ -103,6 +110,7 @@ func (v *verifier) checkClaims(context.Context) error {
 			accounted, confirmed := v.erasures.Account(c) > 0, v.recorded[c.Rewrite] || v.archived[f.SHA256].Erased > 0
 			switch {
 			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
+			case c.Position < v.damagedTo: // the erasure's events may be in a damaged file
 			case (accounted || c.Marker == 0) && f.kept() && f.Erased > 0 && !v.noted[f.To]:
 				v.unproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
 			case accounted:

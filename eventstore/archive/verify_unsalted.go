@@ -24,9 +24,9 @@ func (v *verifier) checkChain(ctx context.Context) error {
 	if len(v.unsalted) == 0 && !m.Files[0].kept() {
 		return nil
 	}
-	survey, err := surveyOf(ctx, v.dir, m, func(int64) {})
+	survey, err := surveyOf(ctx, v.dir, m.Files, v.result.From, func(int64) {})
 	if err == nil {
-		err = survey.identifyAll(v.dir, m)
+		err = survey.identifyAll(v.dir, m.Files)
 	}
 	if err != nil {
 		return err

@@ -59,7 +59,18 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 			return err
 		}
 		added, err = current.write(ctx, from, store, format, progress)
-		return errors.Join(err, lostError(lost))
+		if before := current.digest(); isDamage(err) { // an erasure has met a damaged file
+			_, failure := current.repair(ctx, from, store, blamed(err))
+			if failure == nil && current.digest() == before {
+				return errors.Join(err, current.catchUp(ctx, from, store, progress))
+			}
+			more := 0
+			if err = failure; err == nil {
+				more, err = current.write(ctx, from, store, format, progress)
+			}
+			added += more
+		}
+		return errors.Join(err, lost.err())
 	})
 	return m, added, err
 }
@@ -99,6 +110,15 @@ func (m *Manifest) write(ctx context.Context, from Source, dir storage.Store, fo
 		err = m.erase(ctx, from, dir, since)
 	}
 	return added + more, err
+}
+
+// catchUp seals the log and archives its new events, but leaves the erasures to a later run.
+func (m *Manifest) catchUp(ctx context.Context, from Source, dir storage.Store, progress func(done, end eventstore.Position)) error {
+	_, err := from.Seal(ctx)
+	if err == nil {
+		_, err = m.extend(ctx, from, dir, m.lastFormat(), progress)
+	}
+	return err
 }
 
 // extend adds files to the archive, up to the end of the log's hash chain.

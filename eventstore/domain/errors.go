@@ -46,6 +46,7 @@ const (
 	SequenceConflict    Code = "sequence_conflict"    // the number of a producer's request is not the next one
 	VersionConflict     Code = "version_conflict"     // a routing key is not at the expected version
 	EventsGone          Code = "events_gone"          // retention has dropped the events: the log begins later
+	ArchiveDamaged      Code = "archive_damaged"      // a file of the archive is missing or damaged
 	PositionAhead       Code = "position_ahead"       // the log has not reached the position
 	PointNotFound       Code = "point_not_found"      //
 	PointConflict       Code = "point_conflict"       // the point exists with other settings
@@ -87,7 +88,7 @@ var codes = []Code{
 	PayloadTooLarge, HeadersTooLarge, KeyTooLong, ReceiptMalformed,
 	ChannelNotFound, ChannelConflict, ChannelNotEmpty, ChannelInUse, QueueInUse, ConsumerDisconnected,
 	LinkNotFound, LinkConflict, LinkCycle, OrderLost, MessageNotFound, MessageNotDead, MessageNotWaiting, Unroutable,
-	DedupConflict, ProducerRefused, QueueFull, RateExceeded, EpochChanged, WrongLog, OffsetGone, OffsetAhead, StreamIsClosed, SequenceConflict, EventsGone, PositionAhead, PointNotFound, PointConflict, PointTaken, PointMoved, CommitBehind,
+	DedupConflict, ProducerRefused, QueueFull, RateExceeded, EpochChanged, WrongLog, OffsetGone, OffsetAhead, StreamIsClosed, SequenceConflict, EventsGone, ArchiveDamaged, PositionAhead, PointNotFound, PointConflict, PointTaken, PointMoved, CommitBehind,
 	ProjectionNotFound, RelayNotFound, RelayConflict, MirrorNotFound, ScheduleNotFound,
 	RepublishNotFound, RepublishTaken, VersionConflict,
 	UserNotFound, UserConflict, TokenNotFound, NoAdmin, ConfigRefused,
@@ -119,7 +120,7 @@ type Error struct {
 	// Resume is where the caller can continue to read a stream, or to commit. Its offset is
 	// the next to read. Set for EpochChanged, OffsetGone, OffsetAhead and CommitBehind.
 	Resume *StreamPosition
-	First  Position // for EventsGone: the first position that is still in the log
+	First  Position // for EventsGone: the first position that is still in the log; for archive.Read: the first after the damaged file
 	Cause  error    // the underlying error, for logs; not for clients
 
 	Current *KeyVersion // for VersionConflict

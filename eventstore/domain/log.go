@@ -128,6 +128,8 @@ type ChainPage struct {
 
 	Erased   int64      // events whose fields an erasure has rewritten
 	Erasures []Position // sorted message.erased events that are in this page, or explain its rewritten fields
+
+	Missing [][2]Position // the first and last positions of the log's gaps that begin in this page
 }
 
 // LogPin is something that keeps retention from dropping the log from a position on.

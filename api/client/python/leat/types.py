@@ -223,6 +223,8 @@ ChainPage = TypedDict(
         "from": "int",
         # true: a seal of this part has the expected digest
         "met": "bool",
+        # first and last positions of the gaps of the log that begin in this part
+        "missing": "NotRequired[list[list[int] | None]]",
         # absent at the end of the chain
         "nextCursor": "NotRequired[str]",
         # digest of the seal before this part; zeros at the beginning of the chain

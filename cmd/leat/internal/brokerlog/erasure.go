@@ -74,6 +74,10 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 	if request.DryRun && a.delegated != nil { // drop the broker's warning that archived messages are not counted: here they are
 		result.Remains = nil
 	}
+	if request.DryRun && a.plan.Damaged != nil {
+		p, _ := api.ProblemOf(a.plan.Damaged)
+		result.Remains = &api.Remains{Places: []api.Remnant{{Kind: "archive", Detail: p.Detail + " Messages there are not counted, and cannot be erased yet."}}}
+	}
 	if err != nil || request.DryRun {
 		return result, err
 	}
@@ -85,7 +89,9 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 		return result, a.awaitBroker(ctx, result.End)
 	}
 	left, err := a.eraser.Apply(ctx, a.plan, result.End, reason)
-	if err != nil {
+	if errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged}) {
+		return result, fmt.Errorf("the erasure is not complete, so repeat it after the repair: %w", err)
+	} else if err != nil {
 		return result, err
 	}
 	result.Remains.Places = append(result.Remains.Places, a.remains(ctx, left)...)

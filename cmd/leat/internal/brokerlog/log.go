@@ -10,6 +10,7 @@ import (
 	"iter"
 	"net/http"
 	"slices"
+	"strings"
 
 	"leat/api"
 	"leat/api/client"
@@ -70,7 +71,11 @@ func (l Log) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstor
 
 // Copy implements archive.Source.
 func (l Log) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
-	_, err := l.Broker.CopyEvents(ctx, w, client.EventsFilter{From: from, To: to, Kept: kept}, client.CopyConfig{})
+	filter := client.EventsFilter{From: from, To: to, Kept: kept}
+	_, err := l.Broker.CopyEvents(ctx, w, filter, client.CopyConfig{})
+	if filter.AcrossGaps = atGap(err); filter.AcrossGaps {
+		_, err = l.Broker.CopyEvents(ctx, w, filter, client.CopyConfig{})
+	}
 	return err
 }
 
@@ -94,7 +99,7 @@ func (l Log) Segments(ctx context.Context, after, to eventstore.Position) ([]jso
 
 // Events implements archive.Source.
 func (l Log) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
-	return l.Broker.StreamEvents(ctx, client.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}})
+	return l.stream(ctx, client.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}})
 }
 
 // Note implements archive.Source.
@@ -169,7 +174,7 @@ func (l Log) Published(ctx context.Context, positions []eventstore.Position, vis
 		}
 		n, _ := slices.BinarySearch(positions, end)
 		filter := client.EventsFilter{From: positions[0], To: positions[n-1], Kept: kept, Kinds: []eventstore.Kind{eventstore.MessagePublished}}
-		for e, err := range l.Broker.StreamEvents(ctx, filter) {
+		for e, err := range l.stream(ctx, filter) {
 			if err != nil {
 				return 0, err
 			}
@@ -189,4 +194,24 @@ func hasCode(err error, code eventstore.Code) bool {
 func lacksRoute(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField)
+}
+
+// stream yields events, also across gaps of the log.
+func (l Log) stream(ctx context.Context, filter client.EventsFilter) iter.Seq2[api.Event, error] {
+	return func(yield func(api.Event, error) bool) {
+		for e, err := range l.Broker.StreamEvents(ctx, filter) {
+			if filter.AcrossGaps = atGap(err); filter.AcrossGaps {
+				l.Broker.StreamEvents(ctx, filter)(yield)
+			}
+			if filter.AcrossGaps || !yield(e, err) {
+				return
+			}
+		}
+	}
+}
+
+// atGap reports whether a broker has refused to read across a gap of its log. Older brokers reject acrossGaps, so it is
+// sent only then. The seals still show whether events were removed.
+func atGap(err error) bool {
+	return hasCode(err, eventstore.EventsGone) && strings.Contains(err.Error(), "are missing from the log")
 }

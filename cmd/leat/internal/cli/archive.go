@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"sync/atomic"
 
@@ -32,6 +33,7 @@ func archiveCommand(c *cli) *cobra.Command {
 	to := cmd.Flags().String("to", "", "directory of the archive, or s3://bucket/prefix")
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
 	index := cmd.Flags().Bool("index", false, "only add the indexes that files of earlier releases lack; needs no broker")
+	repair := cmd.Flags().Bool("repair", false, "read all files, and write the damaged ones again if the log still has their events")
 	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives; with --to, take over just that archive")
 	cmd.RunE = c.remote(func(c *call) error {
 		if *takeover {
@@ -39,6 +41,11 @@ func archiveCommand(c *cli) *cobra.Command {
 		}
 		if *to == "" {
 			return wrongUsage(cmd, "name the folder of the archive with --to")
+		}
+		if *repair && (*index || cmd.Flags().Changed("format")) {
+			return wrongUsage(cmd, "--repair takes no --index or --format: it repairs indexes too, and keeps the format of each file")
+		} else if *repair {
+			return c.repairArchive(*to)
 		}
 		if *index {
 			return c.addIndexes(*to)
@@ -75,8 +82,8 @@ func archiveCommand(c *cli) *cobra.Command {
 func (c *call) log() brokerlog.Log { return brokerlog.Log{Broker: c.broker} }
 
 func (c *call) takeOverArchive(dir string) error {
-	if slices.ContainsFunc([]string{"format", "index"}, c.cmd.Flags().Changed) || dir == "" && c.cmd.Flags().Changed("to") {
-		return wrongUsage(c.cmd, "--takeover takes no --format, --index or empty --to")
+	if slices.ContainsFunc([]string{"format", "index", "repair"}, c.cmd.Flags().Changed) || dir == "" && c.cmd.Flags().Changed("to") {
+		return wrongUsage(c.cmd, "--takeover takes no --format, --index or empty --to, and no --repair")
 	}
 	if dir != "" {
 		if err := archive.TakeOver(c.ctx(), c.log(), dir); err != nil {
@@ -106,7 +113,7 @@ func archiveFormat(cmd *cobra.Command, name string) (archive.Format, error) {
 // readArchive writes the selected events of an archive.
 func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 	left := f.Limit
-	err := archive.Read(dir, f.From, f.To, func(e *api.Event, line []byte) (more bool, err error) {
+	visit := func(e *api.Event, line []byte) (more bool, err error) {
 		if !matches(&f, e) {
 			return true, nil
 		}
@@ -117,8 +124,13 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		}
 		left--
 		return left != 0, err
-	})
-	if err == nil && left == f.Limit && !c.json {
+	}
+	var damage []error
+	err := archive.Read(dir, f.From, f.To, visit)
+	for e := new(eventstore.Error); errors.As(err, &e) && e.Code == eventstore.ArchiveDamaged; { // go on after a damaged file
+		damage, err = append(damage, err), archive.Read(dir, e.First, f.To, visit)
+	}
+	if err = errors.Join(append(damage, err)...); err == nil && left == f.Limit && !c.json {
 		c.foundNo("events")
 	}
 	return err

@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"leat/api"
+	"leat/eventstore"
 	"leat/eventstore/archive"
 )
 
@@ -28,6 +30,11 @@ func archiveStep(cmd *cobra.Command, err error) string {
 	if errors.Is(err, syscall.ENOTDIR) && (cmd.Flags().Changed("archive") || currentName(cmd) == "archive") {
 		return "an archive is a whole directory, not one of its files"
 	}
+	if isDamage(err) && currentName(cmd) == "restore" {
+		return "or put the file back from a backup"
+	} else if isDamage(err) {
+		return "put the file back from a backup; if the log still has its events, leat archive --to ARCHIVE --repair writes it again"
+	}
 	if !errors.Is(err, archive.ErrUnavailable) {
 		return ""
 	}
@@ -43,4 +50,9 @@ func archiveStep(cmd *cobra.Command, err error) string {
 		return "the object store does not respond: check AWS_ENDPOINT_URL and the network"
 	}
 	return "docs/reference/settings.md lists the settings of object storage"
+}
+
+func isDamage(err error) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && p.Code == eventstore.ArchiveDamaged || errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged})
 }

@@ -1,15 +1,19 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"leat/api"
 	"leat/api/client"
 	httpapi "leat/api/http"
 	"leat/eventstore"
@@ -20,6 +24,7 @@ import (
 // archive in this process, so the command cannot tell it from a broker.
 func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*cobra.Command, []string) error {
 	location := cmd.Flags().String("archive", "", "read this archive, a directory or s3://bucket/prefix, without a broker")
+	do = skippingDamage(do)
 	return func(cmd *cobra.Command, args []string) error {
 		if !cmd.Flags().Changed("archive") {
 			return c.remote(do)(cmd, args)
@@ -46,6 +51,27 @@ func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*
 	}
 }
 
+// skippingDamage makes a command go on without the damaged files of an archive, and then fail with archive_damaged. That
+// replaces its own verdict, such as "no message was found", which those files might have changed.
+func skippingDamage(do func(c *call) error) func(c *call) error {
+	return func(c *call) error {
+		var details []string
+		c.broker = c.broker.SkipDamaged(func(p *api.Problem) {
+			if !slices.Contains(details, p.Detail) {
+				details = append(details, p.Detail)
+			}
+		})
+		err := do(c)
+		if len(details) == 0 || c.ctx().Err() != nil {
+			return err
+		}
+		if err != nil {
+			c.cmd.PrintErrln("leat: without the damaged files:", plain(err.Error()))
+		}
+		return api.NewProblem(eventstore.ArchiveDamaged, strings.Join(details, " ")+" The result leaves out what happened there.")
+	}
+}
+
 func openReader(cmd *cobra.Command, location string, check func(*archive.Reader, context.Context) error) (*archive.Reader, error) {
 	if location == "" {
 		return nil, wrongUsage(cmd, "--archive needs a directory or s3://bucket/prefix")
@@ -67,6 +93,15 @@ func (c *call) addIndexes(location string) error {
 		return err
 	}
 	return c.show(manifest, func(t *table) { t.row(fmt.Sprintf("indexed %d of %d files", added, len(manifest.Files))) })
+}
+
+func (c *call) repairArchive(location string) error {
+	done := spin("checking files")
+	manifest, repaired, err := archive.Repair(c.ctx(), c.log(), location)
+	if done(); err != nil && !isDamage(err) {
+		return err
+	}
+	return cmp.Or(c.show(manifest, func(t *table) { t.row(fmt.Sprintf("repaired %d of %d files", repaired, len(manifest.Files))) }), err)
 }
 
 // pipeListener accepts connections from this process only. A port would show the archive to all users of the machine.

@@ -27,6 +27,8 @@ type chainResult struct {
 	Took     api.Seconds      `json:"tookSeconds"`
 	Signed   *signedPart      `json:"signed,omitempty"`
 
+	Missing [][2]eventstore.Position `json:"missing,omitempty"`
+
 	Erased        int64 `json:"erasedEvents"`
 	ErasuresSince *int  `json:"erasuresSinceCheckpoint,omitempty"`
 	erasures      []eventstore.Position
@@ -92,7 +94,7 @@ func (r *chainResult) take(page api.ChainPage) {
 	r.Bytes += page.Bytes
 	r.To, r.Digest = int64(page.To), page.Digest
 	r.Erased, r.erasures = r.Erased+page.ErasedEvents, append(r.erasures, page.Erasures...)
-	r.Faults = append(r.Faults, page.Faults...)
+	r.Faults, r.Missing = append(r.Faults, page.Faults...), append(r.Missing, page.Missing...)
 	r.Unsealed = int64(page.SettledPosition - page.To)
 }
 
@@ -104,6 +106,9 @@ func chainTable(t *table, r chainResult) {
 		t.row("sealed", fmt.Sprintf("positions %d to %d, by %d seals", r.From, r.To, r.Seals))
 		t.row("verified", fmt.Sprintf("%d events, %d bytes, in %s", r.Events, r.Bytes, r.Took.Duration().Round(time.Millisecond)))
 		t.row("last digest", r.Digest)
+	}
+	for _, gap := range r.Missing {
+		t.row("missing", fmt.Sprintf("positions %d to %d", gap[0], gap[1]))
 	}
 	if r.Erased > 0 {
 		t.row("rewritten by erasures", fmt.Sprintf("%d events", r.Erased))

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -110,13 +111,13 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 
 // eraseAgain repeats the erasures that an archive records.
 func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error {
-	found, err := archive.FindRevived(c.ctx(), c.log(), dir)
-	if err != nil {
-		return err
+	found, damage := archive.FindRevived(c.ctx(), c.log(), dir)
+	if damage != nil && !isDamage(damage) {
+		return damage
 	}
 	const nothing = "The log has none of the messages that the archive records as erased. To erase others, select them by --id, --key or --header."
 	if request.DryRun {
-		return c.showErasure(api.Erasure{Messages: found.Intact, Finished: true}, request, nothing)
+		return errors.Join(c.showErasure(api.Erasure{Messages: found.Intact, Finished: true}, request, nothing), damage)
 	}
 	if !yes && found.Intact > 0 {
 		if err := c.onTerminal(); err != nil {
@@ -130,7 +131,7 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 	if err != nil {
 		return err
 	}
-	return c.showErasure(erasure, request, nothing)
+	return errors.Join(c.showErasure(erasure, request, nothing), damage)
 }
 
 // showErasure prints the result of an erasure. The last argument is the explanation to print if no message matched.

@@ -235,12 +235,22 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // a cancellation or an outage is no evidence of tampering
 			return err
 		}
+		if _, only := err.(*eventstore.Error); only && isDamage(err) { //nolint:errorlint // joined with another error, it has ended the check early
+			err = fmt.Errorf("%w The %d events of the other files match their Merkle trees; the seals and erasures in between are unchecked. "+
+				"Put the file back, or run leat archive --repair if the log still has its events", err, v.Events)
+		}
 		return refuted(err)
 	}
 	err = p.show(v, func(table *table) {
 		table.row(fmt.Sprintf("the archive matches its seals: %d events in %d files, complete from position %d to %d", v.Events, v.Files, v.From, v.To))
 		if v.Erased > 0 {
 			table.row(fmt.Sprintf("erasures have rewritten %d events", v.Erased))
+		}
+		for _, gap := range v.Missing {
+			table.row(fmt.Sprintf("positions %d to %d are missing: the log was restored without their damaged file", gap[0], gap[1]))
+		}
+		for _, name := range v.Unindexed {
+			table.row("the index of " + name + " is missing or damaged, which slows lookups: run leat archive --index")
 		}
 		t.rows(table, v.Checkpoint, v.ErasuresSince)
 		for _, name := range v.UncheckedReceipts {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -69,7 +70,8 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	r.result = api.Republish{Source: request.Source, Target: request.Target, Rate: request.Rate, StartedAt: time.Now().UTC()}
 	var done func()
 	r.count, done = count("republish", progressbar.OptionShowIts())
-	if r.result.From, r.result.To, err = queries.OfArchive(reader).PastMessages(c.ctx(), filter, r.add); err == nil {
+	ctx, skipped := archive.SkipDamaged(c.ctx())
+	if r.result.From, r.result.To, err = queries.OfArchive(reader).PastMessages(ctx, filter, r.add); err == nil {
 		err = r.flush()
 	}
 	done()
@@ -79,9 +81,12 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if err != nil && r.next > 0 && !request.DryRun {
 		return fmt.Errorf("%d messages done (go on with --from %d, which may repeat some): %w", r.result.Messages, r.next, err)
 	} else if err != nil {
-		return err
+		return cmp.Or(skipped(), err)
 	}
-	return r.report()
+	if err = r.report(); skipped() != nil {
+		return fmt.Errorf("%w The messages there were left out", skipped())
+	}
+	return err
 }
 
 func pastFilter(r *api.RepublishRequest) (f queries.PastFilter, err error) {

@@ -80,7 +80,7 @@ func (b *bucket) failed(op, name string, err error) error {
 		err = fs.ErrNotExist
 	case code == minio.PreconditionFailed, code == "ConditionalRequestConflict", errors.Is(err, ErrChanged):
 		err = ErrChanged
-	case code == "InvalidRange": // a bad byte range does not mean that the bucket is unavailable
+	case code == "InvalidRange", errors.Is(err, errNoBytes): // a bad byte range does not mean that the bucket is unavailable
 		err = fmt.Errorf("it is shorter than the manifest says: %w", io.ErrUnexpectedEOF)
 	case code != "":
 		err = fmt.Errorf("%w: %s: %w", ErrUnavailable, code, err)

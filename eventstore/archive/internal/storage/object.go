@@ -12,6 +12,9 @@ import (
 // resumptions is how many responses in a row may break off without any data.
 const resumptions = 3
 
+// errNoBytes marks an empty response, which some servers send for a range beyond the end of an object.
+var errNoBytes = errors.New("the range is empty")
+
 // object is a File in a bucket. It resumes a response that breaks off or stalls.
 type object struct {
 	bucket *bucket
@@ -75,6 +78,8 @@ func (o *object) request() error {
 		err = ErrChanged
 	case o.offset > 0 && header.Get("Content-Range") == "":
 		err = errors.New("the server ignores ranges")
+	case o.size != UnknownSize && info.Size == 0:
+		err = errNoBytes
 	case o.size == UnknownSize && info.Size < 0:
 		err = errors.New("the server does not tell the size")
 	case o.size == UnknownSize:
