@@ -140,7 +140,7 @@ function RightsFields({ of, set }: { of: Rights; set: (rights: Rights) => void }
       </Field>
       <Field
         name="Permissions"
-        hint="One a line: the rights configure, publish, consume, recover or read, a colon, and the channels. * is one word of a name, # any number."
+        hint="One a line: the rights configure, publish, consume, cancel, recover or read, a colon, and the channels. * is one word of a name, # any number."
       >
         <textarea
           value={of.permissions}
