@@ -129,10 +129,10 @@ POST /v1/reconcile: operator auditor configure publish consume cancel recover re
 POST /v1/erase: operator
 POST /v1/republishes: operator
 GET /v1/republishes: operator auditor
-GET /v1/republishes/{id}: operator auditor configure publish consume recover read
-POST /v1/republishes/{id}/resume: operator auditor configure publish consume recover read
+GET /v1/republishes/{id}: operator auditor configure publish consume cancel recover read
+POST /v1/republishes/{id}/resume: operator auditor configure publish consume cancel recover read
 GET /v1/log: operator auditor
-GET /v1/log/identity: operator auditor configure publish consume recover read
+GET /v1/log/identity: operator auditor configure publish consume cancel recover read
 PATCH /v1/log/identity: operator
 POST /v1/log/seal: operator
 GET /v1/log/transactions: operator
@@ -174,8 +174,8 @@ POST /v1/views/verify: operator auditor
 POST /v1/views/rebuild: operator
 POST /v1/replays: operator
 GET /v1/replays: operator auditor
-GET /v1/replays/{id}: operator auditor configure publish consume recover read
-POST /v1/replays/{id}/resume: operator auditor configure publish consume recover read
+GET /v1/replays/{id}: operator auditor configure publish consume cancel recover read
+POST /v1/replays/{id}/resume: operator auditor configure publish consume cancel recover read
 POST /v1/projections/verify: operator auditor
 POST /v1/projections/rebuild: operator
 GET /healthz: operator auditor configure publish consume cancel recover read anonymous
