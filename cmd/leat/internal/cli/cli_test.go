@@ -136,7 +136,10 @@ func TestHelp(t *testing.T) {
 		require.Equal(t, exitOK, got.Code)
 		require.NotEmpty(t, got.Out)
 	}
-	require.Contains(t, command(t.Context(), "").Out, "Exit codes:")
+	help := command(t.Context(), "").Out
+	require.Regexp(t, `\A.*\n\n(  leat .*\n){3}`, help, "it begins with three examples")
+	require.Regexp(t, `Additional help topics:\n +leat exit-codes`, help)
+	require.Contains(t, command(t.Context(), "", "help", "exit-codes").Out, "130  interrupted")
 	for _, c := range root(&cli{}).Commands() {
 		require.NotEmpty(t, c.Short, c.Name())
 	}

@@ -52,11 +52,17 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 // Root returns the tree of commands, from which the reference pages are generated.
 func Root() *cobra.Command { return root(&cli{}) }
 
+const introduction = `An event-sourced message broker on PostgreSQL.
+
+  leat serve                                # start a broker, with an embedded PostgreSQL
+  leat channel declare orders               # in another terminal: create a queue
+  leat publish orders '{"order": 4711}'     # send a message; leat consume orders receives it`
+
 func root(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:           "leat",
 		Short:         "An event-sourced message broker on PostgreSQL",
-		Long:          "An event-sourced message broker on PostgreSQL.\n\n" + exitCodes,
+		Long:          introduction,
 		Version:       version,
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -71,6 +77,7 @@ func root(c *cli) *cobra.Command {
 	addCommands(c, cmd)
 	addAliases(c, cmd)
 	c.checkUsage(cmd)
+	cmd.AddCommand(&cobra.Command{Use: "exit-codes", Short: "What each exit code means, for scripts", Long: exitCodes}) // a help topic
 	return cmd
 }
 
