@@ -120,13 +120,23 @@ export class Broker {
   }
 }
 
-function freePort(): Promise<number> {
-  return new Promise((resolve) => {
-    const server = createServer().listen(0, '127.0.0.1', () => {
-      const { port } = server.address() as { port: number }
-      server.close(() => resolve(port))
+let portsTaken = 0
+
+/**
+ * Returns a port that stays free while a broker starts or restarts. So it is below the ports that the system hands to any
+ * program that asks for one, and in a block of 20 that depends on this worker's process.
+ */
+async function freePort(): Promise<number> {
+  for (;;) {
+    const port = 10_000 + (((process.pid % 250) * 20 + portsTaken++) % 5000)
+    const free = await new Promise((resolve) => {
+      const server = createServer().once('error', () => resolve(false))
+      server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)))
     })
-  })
+    if (free) {
+      return port
+    }
+  }
 }
 
 // biome-ignore lint/correctness/noEmptyPattern: Playwright wants a pattern

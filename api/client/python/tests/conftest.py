@@ -21,8 +21,11 @@ class Broker:
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="leat-python-"))
         self.folder.chmod(0o755)  # PostgreSQL may run as another user
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port: int = free.getsockname()[1]
+        # While this socket is bound, the system gives its port to nobody else, not even during a restart.
+        self.reserved = socket.socket()
+        self.reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self.reserved.bind(("127.0.0.1", 0))
+        self.port: int = self.reserved.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}"
         self.start()
 
@@ -54,6 +57,7 @@ def broker() -> Iterator[Broker]:
     yield broker
     broker.process.terminate()
     broker.process.wait()
+    broker.reserved.close()
     shutil.rmtree(broker.folder)
 
 

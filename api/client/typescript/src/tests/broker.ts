@@ -70,11 +70,18 @@ export const broker = new Broker()
 before(() => broker.start())
 after(() => broker.stop())
 
+/** Returns a port that stays free while a broker restarts: it is below those that the system hands to any program. */
 export async function freePort(): Promise<number> {
-  const server = createServer()
-  const port = await listen(server)
-  await new Promise((resolve) => server.close(resolve))
-  return port
+  for (;;) {
+    const port = 16_000 + Math.floor(Math.random() * 4000)
+    const free = await new Promise((resolve) => {
+      const server = createServer().once('error', () => resolve(false))
+      server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)))
+    })
+    if (free) {
+      return port
+    }
+  }
 }
 
 export function listen(server: Server): Promise<number> {
