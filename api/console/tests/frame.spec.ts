@@ -1,4 +1,4 @@
-import { eventually, expect, expectAccessible, hold, slowDown, test } from './broker'
+import { eventually, expect, expectAccessible, slowDown, test } from './broker'
 
 test('every page of the menu opens, has a title, and has no barriers', async ({ page, own: broker }) => {
   await broker.api('PUT', '/v1/channels/orders', {})
@@ -48,10 +48,9 @@ test('a failed load ends the busy state, and a poll does not begin it', async ({
   expect(await page.getByRole('alert').first().textContent()).toBe('The broker is not responding.')
 
   await page.goto('/republish')
-  const release = await hold(page, '**/v1/republishes')
-  await page.waitForRequest('**/v1/republishes')
+  // The next poll gets no response. It is also the last one, so the route itself has to report it.
+  await new Promise((arrived) => page.route('**/v1/republishes', arrived))
   expect(await page.locator('#app').getAttribute('aria-busy')).toBe('false')
-  release()
 })
 
 test('the addresses of earlier releases lead to their pages', async ({ page }) => {
