@@ -21,7 +21,7 @@ type kafkaTarget struct {
 	id       string // transactional id, and the consumer group whose offset stores the last message's id
 
 	retention time.Duration // the topic's retention; 0 if records do not expire
-	maxBytes  int32         // the topic's limit for a batch of records; 0 if unknown
+	maxBytes  int32         // limit for an uncompressed batch of records; 0 if the topic's is unknown
 }
 
 // openKafka connects a transactional producer to the target topic. It uses version 1 of Kafka's transaction protocol,

@@ -20,8 +20,9 @@ const (
 	kafkaMaxRequest = 100 << 20 // socket.request.max.bytes, and the client's limit
 )
 
-// kafkaMinBytes is the lowest limit for a batch that the client accepts.
-const kafkaMinBytes = 512
+// kafkaClientBytes is the client's default limit for a batch. It also applies to a topic with a lower one, because the
+// client measures a batch before compression, and Kafka after it.
+const kafkaClientBytes = 1_000_012
 
 // readSettings reads the topic's retention and its size limit.
 func (k *kafkaTarget) readSettings(ctx context.Context) error {
@@ -44,7 +45,7 @@ func (k *kafkaTarget) readSettings(ctx context.Context) error {
 		}
 	}
 	if limit, err := strconv.ParseInt(settings["max.message.bytes"], 10, 32); err == nil {
-		k.maxBytes = min(max(int32(limit), kafkaMinBytes), kafkaMaxRequest)
+		k.maxBytes = min(max(int32(limit), kafkaClientBytes), kafkaMaxRequest)
 	}
 	if ms, err := strconv.ParseInt(settings["retention.ms"], 10, 64); err == nil {
 		k.retention = time.Duration(min(ms, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond

@@ -249,3 +249,16 @@ func TestKafkaSizeLimit(t *testing.T) {
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
 	}
 }
+
+// Kafka applies a topic's limit to the compressed batch.
+func TestKafkaSmallLimitAdmitsCompressedMessage(t *testing.T) {
+	t.Parallel()
+	_, address := newTopic(t, map[string]string{"max.message.bytes": "50000"})
+	to, err := openKafka(t.Context(), address)
+	require.NoError(t, err)
+	defer to.close()
+	found, err := to.tail(t.Context())
+	require.NoError(t, err)
+	_, err = to.write(t.Context(), []message{{payload: make([]byte, 200_000), time: time.Now()}}, found.ends)
+	require.NoError(t, err)
+}
