@@ -229,6 +229,23 @@ begin
 end
 $$;
 
+-- Raises an error if this database is a copy, and the relay might delete rows that its original has yet to publish. A
+-- foreign table, also behind a view or as a partition, still leads to the same server after a restore.
+create function leat_core.guard_relay(relay leat.relays) returns void
+language plpgsql set search_path = '' as $$
+begin
+    if not relay.remove
+        or not exists (select from pg_class c where c.oid = to_regclass(relay.source) and (c.relkind <> 'r' or c.relhassubclass))
+        or not exists (select from pg_foreign_table)
+    then
+        return;
+    elsif exists (select from leat.home h where h.needs_takeover and h.copied_at is not null) or leat_core.restore_unchecked() then
+        raise exception 'This database is a copy, and % may have rows on a foreign server. If it replaces the original, run leat archive --takeover.',
+            relay.source using errcode = 'LE003', column = 'table';
+    end if;
+end
+$$;
+
 -- Publishes up to page rows of a relay, and advances its cursor past them. With skip, it instead skips the next row,
 -- which must have that offset. In the result, more means that there may be more rows, restored that the cursor was
 -- reset (leat_core.place_relay), and failure is why the channel rejected a single-row page. Does nothing if another
@@ -250,6 +267,7 @@ begin
     if not found then
         return;
     end if;
+    perform leat_core.guard_relay(before);
     relay := before;
     if cardinality(relay.parts) = 1 then
         relay := leat_core.place_relay(relay);

@@ -341,3 +341,38 @@ func TestRelayBadRow(t *testing.T) {
 		`select concat_ws(' ', e.kind, e.actor, e.data ->> 'relay', e.data ->> 'offset') from leat.events e
 		 join leat.channels c on c.id = e.channel_id and c.name = 'q' where e.kind::text like 'relay.%' and e.kind <> 'relay.advanced' order by e.position`))
 }
+
+// A copy of the database must not delete the rows that wait for its original on a foreign server.
+func TestRelayOfACopy(t *testing.T) {
+	t.Parallel()
+	b := still(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.outbox("local", "json")
+	exec(t, b.pool, row("local", 1)+`;
+		create foreign data wrapper remote;
+		create server shop foreign data wrapper remote;
+		create foreign table remote ("offset" bigint, uuid text, payload json, metadata json, transaction_id xid8) server shop;
+		create view viewed as select * from remote;
+		create table parent (like remote);
+		create foreign table child () inherits (parent) server shop;
+		select leat_core.notice_restore(true)`)
+	outside := []string{"remote", "viewed", "parent"}
+	for _, name := range append(outside, "watermill_local") {
+		b.relay(commands.RelaySpec{Name: name, Table: name, Channel: "q", Remove: true})
+	}
+	requireStepsFail := func(why string) {
+		for _, name := range outside {
+			_, err := b.pool.Exec(ctx, "select leat_core.relay_step($1, 2)", name)
+			require.ErrorContains(t, err, why, name)
+		}
+	}
+	const reached, waits = "has no handler", "leat archive --takeover" // the wrapper fails when a relay uses it
+	requireStepsFail(reached)
+	exec(t, b.pool, `update leat.home set cluster = 0`)
+	requireStepsFail(waits)
+	exec(t, b.pool, `select leat_core.notice_restore(true)`)
+	requireStepsFail(waits)
+	require.Equal(t, 1, b.step("watermill_local"))
+	require.NoError(t, eventstore.New(b.pool).TakeOverArchive(ctx))
+	requireStepsFail(reached)
+}

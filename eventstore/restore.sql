@@ -76,6 +76,15 @@ begin
 end
 $$;
 
+-- Returns true if the database has a new identity that leat_core.notice_restore has not handled yet, so that leat.home
+-- cannot say whether it is a copy. That may last, because a broker also starts if its first check times out on a lock.
+create function leat_core.restore_unchecked() returns boolean
+language sql set search_path = '' as $$
+    select exists (
+        select from leat.home h, leat.identity i
+        where (h.cluster, h.database, h.timeline, h.branch) <> (i.cluster, i.database, i.timeline, leat_core.neon_branch()))
+$$;
+
 -- Appends a log.restored event with data, and begins a new epoch (generation of offsets) of each stream. Returns the
 -- event's data. recovered is the time to which the database went back, or null if unknown. SQL callers may have
 -- published since then, and their messages belong to the new epoch. With is_copy, the original may still be running, so

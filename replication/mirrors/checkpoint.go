@@ -64,7 +64,8 @@ left join leat.home waiting on waiting.needs_takeover
 left join leat.streams s on s.channel_id = m.channel_id
 left join leat.mirror_checkpoints k on k.target = m.target and k.channel_id is not distinct from m.channel_id
 where m.name = $1
-  and m.declared_at = $2`
+  and m.declared_at = $2
+  and not leat_core.restore_unchecked()`
 
 func (w *worker) load(ctx context.Context) (s state, err error) {
 	err = w.Pool.QueryRow(ctx, loadSQL, w.Name, w.DeclaredAt).Scan(&s.start, &s.next, &s.unused, &w.failure, &s.epoch, &s.retained,

@@ -45,7 +45,7 @@ func (w *worker) attempt(ctx context.Context) (pause time.Duration, err error) {
 	switch err = w.connect(ctx); {
 	case errors.Is(err, errReconnect), ctx.Err() != nil:
 		return 0, nil //nolint:nilerr // neither is a failure
-	case errors.Is(err, pgx.ErrNoRows): // the mirror was stopped or declared again
+	case errors.Is(err, pgx.ErrNoRows): // the mirror was stopped or declared again, or the check for a restore is overdue
 		return retryEvery, nil
 	case errors.Is(err, errOtherLog): // at Kafka, each attempt interrupts the mirror of that log
 		w.report(ctx, err.Error())
