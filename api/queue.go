@@ -30,6 +30,9 @@ type Delivery struct {
 	PublishedAt time.Time `json:"publishedAt"`
 	LeaseUntil  time.Time `json:"leaseUntil"`
 
+	// Log is the log to which the IDs belong. The broker says it once for all deliveries, and the client fills it in.
+	Log domain.LogID `json:"-"`
+
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" nullable:"false" doc:"messages that caused this one, or the origin of this copy"`
 
 	Suspect bool `json:"suspect,omitzero" doc:"push consumers: a consumer was lost while it had this message, so send a WorkingFrame before handling it"`

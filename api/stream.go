@@ -55,6 +55,8 @@ type StreamMessage struct {
 
 // StreamPage is a page of messages of a stream.
 type StreamPage struct {
+	Log domain.LogID `json:"-"` // the client fills it in from the response's header
+
 	Stream   string          `json:"stream"`
 	Epoch    domain.Position `json:"epoch"`
 	First    domain.Offset   `json:"first" doc:"first offset that the stream keeps"`

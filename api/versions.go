@@ -10,6 +10,8 @@ type KeyGap = domain.KeyGap
 
 // KeyPage is a page of the messages of one routing key, from one snapshot.
 type KeyPage struct {
+	Log domain.LogID `json:"-"` // the client fills it in from the response's header
+
 	Version  int64           `json:"version" doc:"current version of the key; 0 if it has never had a message"`
 	First    int64           `json:"first" doc:"1 if the history has its beginning, also after the key was erased and has begun anew; otherwise the lowest version that is kept"`
 	Messages []StreamMessage `json:"messages" nullable:"false"`

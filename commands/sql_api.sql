@@ -11,10 +11,15 @@
 -- the code below gives session_user the default collation.
 
 -- Returns the actor of an SQL caller: the role that has logged in, followed by the name that the
--- caller gives itself, as in sql:shop/worker-7. field is the parameter with that name.
+-- caller gives itself, as in sql:shop/worker-7. field is the parameter with that name. Without
+-- it, the name is the setting leat.client, which the clients set for a transactional publish.
 create function leat_core.sql_actor(detail text, field text default 'actor') returns text
 language plpgsql stable set search_path = '' as $$
 begin
+    if detail is null and current_setting('leat.client', true) <> '' then
+        detail := current_setting('leat.client');
+        field := 'leat.client';
+    end if;
     if octet_length(detail) > 255 or detail ~ '[[:cntrl:]]' then
         raise exception '% must be without control characters, and have at most 255 bytes', field using errcode = 'LE003', column = field;
     end if;

@@ -259,7 +259,8 @@ create function leat.publish(
 ) returns bigint
 language plpgsql security definer set search_path = pg_temp as $$
 declare
-    actor text := ('sql:' || session_user) collate "default";
+    actor text := case when current_setting('leat.client', true) <> '' then leat_core.sql_actor(null)
+        else ('sql:' || session_user) collate "default" end;
     entry record;
     bytes bytea;
     data  jsonb;

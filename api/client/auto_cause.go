@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -66,14 +67,12 @@ func withoutAutoCause(ctx context.Context) context.Context {
 // withCauses returns the messages with the causes from ctx added. It does not modify the caller's slice.
 func (c *Client) withCauses(ctx context.Context, messages []api.Message) []api.Message {
 	causes := c.Causes(ctx)
-	if len(causes) == 0 {
+	if len(causes) == 0 && handled.In(ctx) == nil {
 		return messages
 	}
 	messages = slices.Clone(messages)
 	for i := range messages {
-		if messages[i].CausedBy == nil {
-			messages[i].CausedBy = causes
-		}
+		handled.Cause(ctx, &messages[i], causes)
 	}
 	return messages
 }

@@ -57,6 +57,7 @@ type Client struct {
 	options        Options
 	http           *http.Client
 	asOf           string
+	log            domain.LogID // the log to which the IDs and offsets of requests belong, if known
 	maxAge         time.Duration
 	onDamage       func(*api.Problem)
 	replies        *sync.Map     // the reply queues that this client has declared
@@ -149,6 +150,9 @@ func (c *Client) SkipDamaged(report func(*api.Problem)) *Client {
 // URL returns the URL of the server.
 func (c *Client) URL() string { return c.base.String() }
 
+// Name returns the name of this client in the log, as given in Options.Client.
+func (c *Client) Name() string { return c.options.Client }
+
 // Close closes the idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
@@ -179,6 +183,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 	if err := json.UnmarshalRead(response.Body, &reply, wire.Any); err != nil {
 		return reply, fmt.Errorf("read response of %s: %w", r.name(), err)
 	}
+	stamp(&reply, domain.LogID(response.Header.Get(api.LogHeader)))
 	return reply, nil
 }
 
@@ -228,6 +233,9 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 func (c *Client) sign(header http.Header) error {
 	if c.options.Client != "" {
 		header.Set("Leat-Client", c.options.Client)
+	}
+	if c.log != "" {
+		header.Set(api.LogHeader, string(c.log))
 	}
 	token := c.options.Token
 	if token == "" && c.options.TokenFile != "" {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -34,6 +35,7 @@ type consumer struct {
 
 	mu       sync.Mutex
 	sessions int
+	log      domain.LogID     // of the latest connection
 	fifo     bool             // the queue keeps the order of each routing key
 	held     map[string]*held // unsettled messages, by receipt
 	outbox   []settlement     // settlements that the client has not sent yet
@@ -160,7 +162,7 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 	}
 	err := errExited
 	defer func() { k.conclude(batch, err, ctx.Err() != nil) }()
-	err = safely(func() error { return k.handle(mine, deliveries) })
+	err = safely(func() error { return k.handle(handled.With(mine, deliveries, identifyDelivery), deliveries) })
 	if each := slices.Clone(verdictOf(err).each); len(each) > 0 {
 		for i := range each {
 			each[i] = safely(func() error { return each[i] })
@@ -218,6 +220,8 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	k.reports.finish(h)
 	s := settlement{held: []*held{h}}
 	switch v := verdictOf(err); {
+	case differ(h.delivery.Log, k.log): // in the present log, its receipt may name another message
+		return false
 	case v.kind == verdictAck || v.kind == verdictStop: // ack even if the lease seems lost: only the server knows whether it is too late
 		k.outbox = append(k.outbox, s)
 		signal(k.changed)
@@ -268,6 +272,14 @@ func (k *consumer) forget(h *held) {
 func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	if differ(k.log, frame.Log) {
+		for _, h := range k.held {
+			k.lose(h)
+			k.forget(h)
+		}
+		k.outbox = nil
+	}
+	k.log = frame.Log
 	k.sessions++
 	k.fifo = frame.Mode == ordered
 	clear(k.failedKeys)
@@ -338,6 +350,7 @@ func (k *consumer) lose(h *held) {
 func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	stamp(deliveries, k.log)
 	now := time.Now()
 	for i := range deliveries {
 		h := &held{delivery: deliveries[i], session: session, received: now, renewed: now}

@@ -27,6 +27,7 @@ var errAssignmentLost = errors.New("the message was withdrawn")
 //
 // If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
+	c = c.inLog(m.Log)
 	id := 1 + int64(rand.Int32())
 	result, _, err := retryUntilKnown(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
 	if refusedWith(err, domain.UnknownField) { // an older broker cannot deduplicate failure reports, so send one without retries

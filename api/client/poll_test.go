@@ -45,6 +45,9 @@ func TestAckAndPoll(t *testing.T) {
 		require.NoError(t, err)
 		held, err := leat.Poll(t.Context(), name, api.PollRequest{Max: 1})
 		require.NoError(t, err)
+		log, err := leat.LogIdentity(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, log.ID, held[0].Log)
 
 		requests.Store(0)
 		for _, left := range []int{1, 0} {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
@@ -66,6 +67,7 @@ func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, 
 	r := request{headers: headers}
 	if batch.Lines != nil {
 		r.raw, r.contentType = c.linesWithCauses(ctx, batch.Lines), "application/x-ndjson"
+		c = c.inLog(handled.LogOf(ctx, c.Causes(ctx)))
 	} else {
 		r.body = api.PublishRequest{Messages: c.withCauses(ctx, batch.Messages)}
 	}
@@ -122,6 +124,11 @@ func (c *Client) PublishRaw(ctx context.Context, channel string, payload []byte,
 		given := fields
 		fields = url.Values{"causedBy": {api.FormatCauses(causes)}}
 		maps.Copy(fields, given)
+		if log := handled.LogOf(ctx, causes); log != "" { // an older broker would refuse api.LogHeader here
+			named := http.Header{"Leat-Header-Leat-Log": {string(log)}}
+			maps.Copy(named, headers)
+			headers = named
+		}
 	}
 	return call[api.PublishResult](ctx, c, request{
 		method: http.MethodPost, path: []string{"v1", "channels", channel, "messages"},

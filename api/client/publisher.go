@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
@@ -167,9 +168,7 @@ func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*p
 	if err := sendable(&m); err != nil {
 		return nil, err
 	}
-	if m.CausedBy == nil {
-		m.CausedBy = p.client.Causes(ctx)
-	}
+	handled.Cause(ctx, &m, p.client.Causes(ctx))
 	mine := &publication{message: m, ordered: ordered, done: make(chan struct{}), until: time.Now().Add(p.config.RetryFor)}
 	mine.weight = min(int64(sizeOf(&m)+publicationOverhead), int64(p.config.PendingBytes))
 	if err := p.room.Acquire(ctx, mine.weight); err != nil {

@@ -101,6 +101,8 @@ type Message struct {
 	Generation domain.Position
 	// Reader identifies the subscription at its point; zero without a point, and in a group.
 	Reader domain.Reader
+	// Log is the log to which the IDs and the offset belong; "" if the broker is older than 1.5.0.
+	Log domain.LogID
 }
 
 // PointCommit returns the commit of the message, for example as part of a transaction. The server
@@ -210,6 +212,7 @@ func (s *subscription) request() request {
 		setNumber(query, "epoch", int64(s.epoch))
 		query.Set("from", s.received.String()) // resume offset; with a point, used only to detect messages lost in a restore
 	}
+	set(query, "log", string(s.log)) // a broker of another log refuses to resume
 	set(query, "point", s.config.Point)
 	setNumber(query, "partitions", int64(s.config.Partitions))
 	set(query, "member", s.member)

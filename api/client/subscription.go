@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -31,6 +32,7 @@ type subscription struct {
 	closed     bool
 	err        error           // the error of a handler
 	epoch      domain.Position // changes when the stream is restored or recreated; 0 before the first connection
+	log        domain.LogID    // to which the offsets belong
 	sessions   int             // number of connections so far
 	generation domain.Position // the point's generation, which a reset changes
 	reader     domain.Reader
@@ -69,6 +71,7 @@ type subscription struct {
 // entry is a received message or a mark. A mark records progress past filtered-out messages at the end of a frame.
 type entry struct {
 	message    *api.StreamMessage
+	log        domain.LogID
 	epoch      domain.Position
 	generation domain.Position
 	reader     domain.Reader
@@ -79,7 +82,7 @@ type entry struct {
 	leases     []domain.Lease // for a progress-only entry in a group: the partition leases that it advances
 }
 
-func (e *entry) value() Message { return Message{*e.message, e.epoch, e.generation, e.reader} }
+func (e *entry) value() Message { return Message{*e.message, e.epoch, e.generation, e.reader, e.log} }
 
 func newSubscription(c *Client, stream string, config SubscribeConfig, handle batchHandler) *subscription {
 	s := &subscription{
@@ -111,7 +114,7 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 		return &finalError{&GapError{Want: s.received, Got: frame.Next}}
 	}
 	// Accept a changed epoch: the database was restored, but the stream still has all messages received so far.
-	s.epoch = frame.Epoch
+	s.epoch, s.log = frame.Epoch, frame.Log
 	s.sessions++
 	// A changed generation means that an operator has reset the replication point. With older servers, the only sign of
 	// a reset is a start offset before the last commit.
@@ -178,7 +181,7 @@ func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) 
 		if !s.group && m.Offset < s.received {
 			continue // already buffered or handled
 		}
-		s.add(entry{message: m, epoch: s.epoch, generation: s.generation, reader: s.reader, next: m.Offset + 1, session: s.sessions})
+		s.add(entry{message: m, log: s.log, epoch: s.epoch, generation: s.generation, reader: s.reader, next: m.Offset + 1, session: s.sessions})
 		s.received = max(s.received, m.Offset+1)
 	}
 	if err := s.order.end(next); err != nil {
@@ -320,14 +323,14 @@ func (s *subscription) call(ctx context.Context, number int, batch []Message, st
 			stop(err)
 		}
 	}()
-	err = safely(func() error { return s.handle(ctx, batch) })
+	err = safely(func() error { return s.handle(handled.With(ctx, batch, identifyMessage), batch) })
 }
 
 // conclude notes the result of a handler.
 func (s *subscription) conclude(ctx context.Context, number int, batch []Message, err error) {
-	handled := err == nil || stops(err)
+	succeeded := err == nil || stops(err)
 	s.mu.Lock()
-	if handled {
+	if succeeded {
 		for i := range batch {
 			s.entries[number-s.first+i].done = true
 		}
@@ -342,7 +345,7 @@ func (s *subscription) conclude(ctx context.Context, number int, batch []Message
 		s.shut()
 	}
 	s.mu.Unlock()
-	if s.lanes != nil && handled {
+	if s.lanes != nil && succeeded {
 		s.lanes.finish(batch[0].RoutingKey)
 	}
 }

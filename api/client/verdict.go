@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"reflect"
 	"time"
+
+	"leat/api/internal/handled"
 )
 
 // verdictKind says what happens to a handler's message. Among joined errors the highest kind wins, so that one error's ack,
@@ -44,6 +46,8 @@ func verdictOf(err error) verdict {
 }
 
 func stops(err error) bool { return verdictOf(err).kind == verdictStop }
+
+func init() { handled.Stops = stops } // the inbox and the projector follow the same rules
 
 func judge(err error, budget *int) verdict {
 	if *budget--; *budget < 0 {

@@ -1,6 +1,7 @@
 package pubsub
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/api/client/inbox"
+	"leat/api/internal/apptx"
+	"leat/api/internal/handled"
 )
 
 // InboxConfig configures an inbox.
@@ -24,7 +26,7 @@ type InboxConfig struct {
 	Consumer string
 	// ID returns the id by which a message is deduplicated, up to 1,000 bytes. Default: the UUID or, if there is none,
 	// Leat's id of the originally published message together with the channel. So a message that is republished to the
-	// same channel counts as already processed.
+	// same channel counts as already processed. A copy that was recalled with --again is processed once more, with any ID.
 	ID func(msg *message.Message) (string, error)
 }
 
@@ -32,7 +34,7 @@ type InboxConfig struct {
 // in the same transaction as those writes.
 type Inbox struct {
 	pool  *pgxpool.Pool
-	inbox *inbox.Inbox
+	inbox *apptx.Inbox
 	id    func(*message.Message) (string, error)
 }
 
@@ -41,27 +43,38 @@ func NewInbox(pool *pgxpool.Pool, config InboxConfig) (*Inbox, error) {
 	if pool == nil {
 		return nil, errors.New("new inbox: there is no pool")
 	}
-	ids, err := inbox.New(config.Consumer, config.Table)
+	ids, err := apptx.NewInbox(config.Consumer, config.Table)
 	if err != nil {
 		return nil, err
 	}
 	return &Inbox{pool: pool, inbox: ids, id: config.ID}, nil
 }
 
-// idsOf returns the ids under which a message may have been processed.
-func (b *Inbox) idsOf(msg *message.Message) ([]string, error) {
+// entryOf returns what the inbox records for a message.
+func (b *Inbox) entryOf(msg *message.Message) (entry apptx.Entry, err error) {
+	id := msg.UUID
 	if b.id != nil {
-		id, err := b.id(msg)
-		return []string{id}, err
+		if id, err = b.id(msg); err != nil {
+			return entry, fmt.Errorf("enter inbox: %w", err)
+		}
 	}
-	if received, ok := FromContext(msg.Context()); ok && (msg.UUID == "" || msg.UUID == received.MessageID.String()) {
+	received, ok := FromContext(msg.Context())
+	entry = apptx.Entry{Keys: []string{id}, Message: handled.Message{
+		ID: received.MessageID, Origin: received.OriginMessageID, Headers: received.Headers,
+	}}
+	own := received.MessageID.String()
+	switch {
+	case ok && b.id == nil && (id == "" || id == own && !bytes.Contains(received.Headers, []byte(`"`+UUIDHeader+`"`))):
 		// Check the delivered copy's id as well as the original's, because older releases recorded only the former.
-		return slices.Compact([]string{sharedID(msg.Context(), received), received.MessageID.String()}), nil
+		entry.Kind, entry.Log, entry.Keys = apptx.MessageID, received.Log, slices.Compact([]string{sharedID(msg.Context(), received), own})
+	case ok && b.id != nil && (id == own || id == received.OriginMessageID.String()):
+		entry.Log = received.Log // without a kind, because a business key may equal the id by chance
+	case ok && b.id == nil:
+		entry.Kind = apptx.BusinessKey
+	case b.id == nil && id == "":
+		return entry, errors.New("enter inbox: the message has neither a UUID nor an id of Leat")
 	}
-	if msg.UUID == "" {
-		return nil, errors.New("the message has neither a UUID nor an id of Leat")
-	}
-	return []string{msg.UUID}, nil
+	return entry, nil
 }
 
 // copiedToKey is the context key for the queue of a message that was first published to another channel.
@@ -89,14 +102,11 @@ func (b *Inbox) Create(ctx context.Context) error {
 // handle. An error rolls the transaction back.
 func (b *Inbox) Handler(handle func(msg *message.Message, tx pgx.Tx) error) message.NoPublishHandlerFunc {
 	return func(msg *message.Message) error {
-		ctx := msg.Context()
-		return pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error {
-			first, err := b.EnterTx(ctx, tx, msg)
-			if err != nil || !first {
-				return err
-			}
-			return handle(msg, tx)
-		})
+		entry, err := b.entryOf(msg)
+		if err == nil {
+			_, err = b.inbox.Once(msg.Context(), b.pool, entry, func(tx pgx.Tx) error { return handle(msg, tx) })
+		}
+		return err
 	}
 }
 
@@ -104,16 +114,11 @@ func (b *Inbox) Handler(handle func(msg *message.Message, tx pgx.Tx) error) mess
 // first time. If another transaction is recording the same message, EnterTx waits for its
 // end.
 func (b *Inbox) EnterTx(ctx context.Context, tx pgx.Tx, msg *message.Message) (first bool, err error) {
-	ids, err := b.idsOf(msg)
+	entry, err := b.entryOf(msg)
 	if err != nil {
-		return false, fmt.Errorf("enter inbox: %w", err)
+		return false, err
 	}
-	for _, id := range ids {
-		if first, err = b.inbox.Enter(ctx, tx, id); err != nil || !first {
-			return false, err
-		}
-	}
-	return true, nil
+	return b.inbox.Enter(ctx, tx, entry)
 }
 
 // Prune deletes this consumer's records of processed messages that are older than the given age, and returns how many

@@ -131,7 +131,8 @@ func TestInboxPassesRepublishedMessages(t *testing.T) {
 		}
 		return effects
 	}
-	require.Equal(t, 3, process(subscribe(t, leat, "q", pubsub.SubscriberConfig{})))
+	queue := subscribe(t, leat, "q", pubsub.SubscriberConfig{})
+	require.Equal(t, 3, process(queue))
 
 	for topic, config := range map[string]pubsub.SubscriberConfig{"queue": {}, "stream": {Topics: pubsub.Topics{Kind: pubsub.Streams}}} {
 		messages := subscribe(t, leat, topic, config)
@@ -139,4 +140,21 @@ func TestInboxPassesRepublishedMessages(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 2, process(messages), "without a UUID, a message is processed once in each channel")
 	}
+
+	for _, again := range []bool{true, false} {
+		_, err = leat.Republish(t.Context(), api.RepublishRequest{Source: "q", Target: "q", Again: again}, nil)
+		require.NoError(t, err)
+	}
+	require.Equal(t, 3, process(queue), "a recall repeats each effect once")
+
+	// In a second log, the same ids are other messages. A UUID stays the same message.
+	other := newBroker(t, dbtest.New(t)).client(t)
+	messages := []*message.Message{message.NewMessage("uuid", nil)}
+	for range 5 {
+		messages = append(messages, message.NewMessage("", nil))
+	}
+	_, err = pool.Exec(t.Context(), "insert into leat_inbox select 'a', generate_series(1, 1000) on conflict do nothing")
+	require.NoError(t, err)
+	require.NoError(t, publisher(t, other, pubsub.Topics{}).Publish("q", messages...))
+	require.Equal(t, 5, process(subscribe(t, other, "q", pubsub.SubscriberConfig{})))
 }

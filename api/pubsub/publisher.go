@@ -12,6 +12,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -137,9 +138,11 @@ func (p *Publisher) marshal(topic string, messages []*message.Message) ([]api.Me
 		if batch[i], err = p.config.Marshaler.Marshal(topic, msg); err != nil {
 			return nil, fmt.Errorf("message %d, %s: %w", i, msg.UUID, err)
 		}
-		if p.config.AutoCause && batch[i].CausedBy == nil {
-			batch[i].CausedBy = p.leat.Causes(msg.Context())
+		var causes []domain.MessageID
+		if p.config.AutoCause {
+			causes = p.leat.Causes(msg.Context())
 		}
+		handled.Cause(msg.Context(), &batch[i], causes)
 		if p.config.Topics.Kind == Streams && poisoned(msg) { // drop the delay that DelayOnError set: streams reject delays
 			batch[i].Delay, batch[i].DeliverAt = 0, nil
 		}

@@ -13,6 +13,7 @@ type Received struct {
 	Topic      string
 	RoutingKey string
 	api.Content
+	Log             domain.LogID // to which the IDs belong; "" if the broker is older than 1.5.0
 	MessageID       domain.MessageID
 	OriginMessageID domain.MessageID
 	CausedBy        []domain.MessageID

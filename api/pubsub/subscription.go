@@ -73,7 +73,7 @@ func (s *subscription) consume(ctx context.Context) error {
 		}
 		acked, err := s.offer(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,
-			OriginMessageID: d.OriginMessageID, PublishedAt: d.PublishedAt, Attempt: d.Attempt, Priority: d.Priority,
+			OriginMessageID: d.OriginMessageID, PublishedAt: d.PublishedAt, Attempt: d.Attempt, Priority: d.Priority, Log: d.Log,
 		})
 		switch {
 		case errors.Is(err, errNoResponse):
@@ -100,7 +100,7 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 	}, func(ctx context.Context, m client.Message) error {
 		received := Received{
 			Topic: s.topic, RoutingKey: m.RoutingKey, Content: m.Content, MessageID: m.MessageID, CausedBy: m.CausedBy,
-			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()),
+			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()), Log: m.Log,
 		}
 		for {
 			acked, err := s.offer(ctx, received)

@@ -3,16 +3,16 @@
 package inbox
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/api"
+	"leat/api/internal/apptx"
+	"leat/api/internal/handled"
 )
 
 // DB is a pool or connection of the application's database, in which handlers make their changes.
@@ -23,72 +23,68 @@ type DB interface {
 
 // Inbox remembers the messages that one consumer has processed.
 type Inbox struct {
-	table    string // quoted identifier
-	consumer string
+	rows *apptx.Inbox
 }
 
 // New returns an inbox. Handlers that each process the same messages need different consumer names, but may share a
 // table. The table name may be schema-qualified, and defaults to leat_inbox.
 func New(consumer, table string) (*Inbox, error) {
-	if consumer == "" {
-		return nil, errors.New("new inbox: the consumer has no name")
+	rows, err := apptx.NewInbox(consumer, table)
+	if err != nil {
+		return nil, err
 	}
-	return &Inbox{table: pgx.Identifier(strings.Split(cmp.Or(table, "leat_inbox"), ".")).Sanitize(), consumer: consumer}, nil
+	return &Inbox{rows}, nil
 }
 
 // Create creates the table if it does not exist.
-func (b *Inbox) Create(ctx context.Context, db DB) error {
-	err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		// Take a lock, because "create table if not exists" can fail when workers run it concurrently.
-		_, err := tx.Exec(ctx, `-- inbox.create
-			select pg_advisory_xact_lock(hashtext('leat_inbox'));
-			create table if not exists `+b.table+` (
-				consumer text not null,
-				message text not null,
-				at timestamptz not null default clock_timestamp(),
-				primary key (consumer, message)
-			)`)
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("create inbox %s: %w", b.table, err)
-	}
-	return nil
-}
+func (b *Inbox) Create(ctx context.Context, db DB) error { return b.rows.Create(ctx, db) }
 
 // Once runs the effect callback in a transaction and commits it, unless the id was processed before. It reports whether
-// this call committed the effect. An error rolls the transaction back. The id is a business key or the message's
-// OriginMessageID. With the latter, a republished message counts as already processed, as it does in the inboxes of
-// Leat's other clients. Copies in different channels have the same origin, so give each channel its own consumer name.
+// this call committed the effect. An error rolls the transaction back. The effect must not end the transaction.
+//
+// The id is a business key or the message's OriginMessageID. With the latter, a republished message counts as already
+// processed, unless it was recalled with --again. Copies in different channels have the same origin, so give each
+// channel its own consumer name.
+//
+// Pass the handler's context: Once finds the message there, and with it the log to which its id belongs. After a poll,
+// or for a business key that is a number, use OnceDelivery.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
-	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) (err error) {
-		if first, err = b.Enter(ctx, tx, id); err != nil || !first {
-			return err
+	return b.rows.Once(ctx, db, entryIn(ctx, id), effect)
+}
+
+// OnceDelivery is Once for a given message of a queue. A key other than "" is a business key that is recorded instead of
+// the message's id, so that a recall still repeats the effect.
+func (b *Inbox) OnceDelivery(ctx context.Context, db DB, d api.Delivery, key string, effect func(pgx.Tx) error) (first bool, err error) {
+	message := handled.Message{ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
+	entry := apptx.Entry{Kind: apptx.BusinessKey, Keys: []string{key}, Message: message}
+	if key == "" {
+		entry.Kind, entry.Log, entry.Keys[0] = apptx.MessageID, d.Log, d.OriginMessageID.String()
+	}
+	return b.rows.Once(ctx, db, entry, effect)
+}
+
+// entryIn returns the entry for an id, which may be that of a message of the running handler. It has no kind, because a
+// business key may equal that id by chance, and must still match its duplicates.
+func entryIn(ctx context.Context, id string) apptx.Entry {
+	entry := apptx.Entry{Keys: []string{id}}
+	// A batch may have a message and its recalled copy. The copy is the later one, and must not be skipped.
+	for _, m := range slices.Backward(handled.In(ctx)) {
+		if m.Origin.String() == id || m.ID.String() == id {
+			entry.Log, entry.Message = m.Log, m
+			break
 		}
-		return effect(tx)
-	})
-	return first && err == nil, err
+	}
+	return entry
 }
 
 // Enter records an id in the caller's transaction, and reports whether this is the first time. If another
 // transaction is recording the same id, Enter waits for its end.
 func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, id string) (first bool, err error) {
-	tag, err := tx.Exec(ctx, `-- inbox.enter
-		insert into `+b.table+` (consumer, message) values ($1, $2) on conflict do nothing`, b.consumer, id)
-	if err != nil {
-		return false, fmt.Errorf("enter inbox %s: %w", b.table, err)
-	}
-	return tag.RowsAffected() == 1, nil
+	return b.rows.Enter(ctx, tx, entryIn(ctx, id))
 }
 
 // Prune forgets the ids that are older than age, and returns their number. Age must be longer than the longest
 // time between two deliveries of a message.
 func (b *Inbox) Prune(ctx context.Context, db DB, age time.Duration) (int64, error) {
-	tag, err := db.Exec(ctx, `-- inbox.prune
-		delete from `+b.table+` where consumer = $1 and at < clock_timestamp() - $2::interval`, b.consumer,
-		pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
-	if err != nil {
-		return 0, fmt.Errorf("prune inbox %s: %w", b.table, err)
-	}
-	return tag.RowsAffected(), nil
+	return b.rows.Prune(ctx, db, age)
 }

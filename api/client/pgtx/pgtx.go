@@ -16,23 +16,24 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 )
 
 // Publish stores a message as part of a pgx transaction, and returns its id. The client makes no request: it only
-// supplies the default causes from ctx for a message without CausedBy, as it does for its own publishes.
+// supplies its name, and the default causes from ctx for a message without CausedBy, as it does for its own publishes.
 //
 // If the broker rejects the message, Publish returns the driver's error, with one of Leat's SQLSTATEs, and the
 // transaction is aborted.
 func Publish(ctx context.Context, leat *client.Client, tx pgx.Tx, channel string, message api.Message) (domain.MessageID, error) {
-	return publish(channel, message, leat.Causes(ctx), func(args ...any) pgx.Row { return tx.QueryRow(ctx, publishSQL, args...) })
+	return publish(ctx, leat, channel, message, func(args ...any) pgx.Row { return tx.QueryRow(ctx, publishSQL, args...) })
 }
 
 // PublishSQL is Publish for a transaction of database/sql, with any PostgreSQL driver.
 func PublishSQL(ctx context.Context, leat *client.Client, tx *sql.Tx, channel string, message api.Message) (domain.MessageID, error) {
-	return publish(channel, message, leat.Causes(ctx), func(args ...any) pgx.Row { return tx.QueryRowContext(ctx, publishSQL, args...) })
+	return publish(ctx, leat, channel, message, func(args ...any) pgx.Row { return tx.QueryRowContext(ctx, publishSQL, args...) })
 }
 
 // Cancel removes the ready and delayed messages of a routing key in a transaction of pgx, and returns their number. A
@@ -56,14 +57,16 @@ func cancelled(queue string, row pgx.Row) (count int64, err error) {
 	return count, nil
 }
 
-// All parameters are text, which every driver can send. "" stands for null.
+// All parameters are text, which every driver can send. "" stands for null. leat.publish takes the client's name from a
+// setting, which older brokers ignore.
 const publishSQL = `-- pgtx.publish
 select leat.publish($1::text, decode($2::text, 'base64'), $3::text, $4::text::jsonb, $5::text, $6::text::smallint,
     coalesce(nullif($7::text, '')::timestamptz, clock_timestamp() + nullif($8::text, '')::interval),
     coalesce(nullif($9::text, '')::timestamptz, clock_timestamp() + nullif($10::text, '')::interval),
-    nullif($11::text, ''), string_to_array(nullif($12::text, ''), ',')::bigint[])`
+    nullif($11::text, ''), string_to_array(nullif($12::text, ''), ',')::bigint[])
+from set_config('leat.client', $13::text, true)`
 
-func publish(channel string, m api.Message, causes []domain.MessageID, query func(args ...any) pgx.Row) (domain.MessageID, error) {
+func publish(ctx context.Context, leat *client.Client, channel string, m api.Message, query func(args ...any) pgx.Row) (domain.MessageID, error) {
 	if err := check(&m); err != nil {
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}
@@ -74,13 +77,11 @@ func publish(channel string, m api.Message, causes []domain.MessageID, query fun
 	if err != nil {
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}
-	if m.CausedBy != nil {
-		causes = m.CausedBy
-	}
+	handled.Cause(ctx, &m, leat.Causes(ctx))
 	var id int64
 	err = query(channel, base64.StdEncoding.EncodeToString(payload), m.RoutingKey, cmp.Or(string(m.Headers), "{}"),
 		cmp.Or(contentType, api.ContentJSON), fmt.Sprint(m.Priority), moment(m.DeliverAt), interval(m.Delay), moment(m.ExpiresAt),
-		interval(m.TTL), m.DedupID, api.FormatCauses(causes)).Scan(&id)
+		interval(m.TTL), m.DedupID, api.FormatCauses(m.CausedBy), leat.Name()).Scan(&id)
 	if err != nil {
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}

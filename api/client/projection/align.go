@@ -70,7 +70,10 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 	for {
 		var result domain.Alignment
 		err := r.persist(running, working, request.Locked, func(tx pgx.Tx) error {
-			held, err := r.offsets.lock(working, tx, request.Locked)
+			held, err := r.offsets.lock(running, tx, request.Locked)
+			if err == nil {
+				err = r.bind(running, tx, firsts)
+			}
 			if err != nil {
 				return err
 			}
@@ -81,7 +84,7 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 			for _, row := range result.Store {
 				stored[row.Partition] = row
 			}
-			return r.offsets.save(working, tx, held)
+			return r.offsets.save(running, tx, held)
 		})
 		if result.Warning != "" {
 			r.log.Warn(result.Warning)
@@ -96,6 +99,20 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 		}
 		request.Locked = result.Lock
 	}
+}
+
+// bind records to which log the offsets belong: that of the messages or, without any, that of the broker.
+func (r *runner) bind(ctx context.Context, tx pgx.Tx, firsts map[int]client.Message) error {
+	for _, m := range firsts {
+		return r.offsets.bind(ctx, tx, m.Log)
+	}
+	limited, cancel := context.WithTimeout(ctx, alignTimeout)
+	defer cancel()
+	log, err := r.leat.LogIdentity(limited)
+	if problem, ok := errors.AsType[*api.Problem](err); err != nil && (!ok || problem.Status != http.StatusNotFound) {
+		return &outageError{"the broker to check the stored offsets", err}
+	}
+	return r.offsets.bind(ctx, tx, log.ID)
 }
 
 func (r *runner) ask(ctx context.Context, request domain.AlignRequest) (domain.Alignment, error) {

@@ -2,11 +2,13 @@ package projection
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/api/internal/apptx"
 	"leat/eventstore/domain"
 )
 
@@ -16,9 +18,8 @@ type rows map[int]domain.StoredOffset
 
 // held holds a replication point's rows of the offsets table, and says which of them the transaction has locked.
 type held struct {
-	rows        rows
-	locked      []int
-	transaction int64
+	rows   rows
+	locked []int
 }
 
 // offsets accesses one point's rows in the offsets table.
@@ -27,27 +28,19 @@ type offsets struct {
 	stream, point string
 }
 
-// create creates the offsets table. If it already exists, create only checks the privileges on it.
+const missingSQL = `-- projection.missing
+select to_regclass($1) is null`
+
+// create creates the offsets table if it is missing, and checks that it can be used.
 func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
-	var missing bool
-	if err := tx.QueryRow(ctx, `-- projection.missing
-		select to_regclass($1) is null`, c.table).Scan(&missing); err != nil {
+	if err := apptx.CreateTable(ctx, tx, c.table, missingSQL, "leat_offsets", `stream text not null, point text not null, partition integer not null,
+		stream_offset bigint not null, message_id bigint not null, primary key (stream, point, partition)`); err != nil {
 		return err
 	}
-	if !missing {
-		return c.checkPrivileges(ctx, tx)
+	if err := c.checkPrivileges(ctx, tx); err != nil {
+		return err
 	}
-	// Take a lock, because "create table if not exists" can fail when runners run it concurrently.
-	_, err := tx.Exec(ctx, `-- projection.create
-		select pg_advisory_xact_lock(hashtext('leat_offsets'));
-		create table if not exists `+c.table+` (
-			stream text not null,
-			point text not null,
-			partition integer not null,
-			stream_offset bigint not null,
-			message_id bigint not null,
-			primary key (stream, point, partition)
-		)`)
+	_, err := c.read(ctx, tx) // fails if the table has other columns
 	return err
 }
 
@@ -76,17 +69,14 @@ func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (held, error
 			count(pg_advisory_xact_lock_shared(`+advisoryKey+`, p))
 		from unnest($3::integer[]) p`, c.stream, c.point, locked, c.table)
 	if err == nil && len(locked) > 0 {
-		err = tx.QueryRow(ctx, `-- projection.lock
+		_, err = tx.Exec(ctx, `-- projection.lock
 			insert into `+c.table+` as c select $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
-			on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
-			returning txid_current()`, c.stream, c.point, locked).Scan(&h.transaction)
+			on conflict (stream, point, partition) do update set stream_offset = c.stream_offset`, c.stream, c.point, locked)
 	}
 	if err != nil {
 		return h, unavailable(err)
 	}
-	result, _ := tx.Query(ctx, `-- projection.read
-		select partition, stream_offset, message_id from `+c.table+` where stream = $1 and point = $2`, c.stream, c.point)
-	stored, err := pgx.CollectRows(result, pgx.RowToStructByPos[domain.StoredOffset])
+	stored, err := c.read(ctx, tx)
 	if err != nil {
 		return h, unavailable(err)
 	}
@@ -96,8 +86,40 @@ func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (held, error
 	return h, nil
 }
 
-// save writes the new offsets to the locked rows of the offsets table, unless the transaction that locked them was
-// rolled back.
+func (c offsets) read(ctx context.Context, tx pgx.Tx) ([]domain.StoredOffset, error) {
+	result, _ := tx.Query(ctx, `-- projection.read
+		select partition, stream_offset, message_id from `+c.table+` where stream = $1 and point = $2`, c.stream, c.point)
+	return pgx.CollectRows(result, pgx.RowToStructByPos[domain.StoredOffset])
+}
+
+// bind records the log of the offsets, and fails if they belong to another. An older broker has no log ID.
+func (c offsets) bind(ctx context.Context, tx pgx.Tx, log domain.LogID) error {
+	if log == "" {
+		return nil
+	}
+	var other string
+	err := tx.QueryRow(ctx, `-- projection.other_log
+		select lpad(to_hex(message_id), 16, '0') from `+c.table+`
+		where stream = $1 and point = 'leat:' || $2 and message_id <> ('x' || $3)::bit(64)::bigint
+		  and exists (select from `+c.table+` where stream = $1 and point = $2 and stream_offset >= 0)`,
+		c.stream, c.point, string(log)).Scan(&other)
+	if err == nil {
+		return mismatchError(fmt.Sprintf("The offsets of point %s in %s belong to log %s, but this broker has log %s. If the stream has "+
+			"moved, and the read model has all of its earlier messages, delete these offsets and start again.", c.point, c.table, other, log))
+	}
+	if errors.Is(err, pgx.ErrNoRows) {
+		_, err = tx.Exec(ctx, `-- projection.adopt
+			insert into `+c.table+` select $1::text, 'leat:' || $2, -1, -1, id from (select ('x' || $3)::bit(64)::bigint) log (id)
+			where not exists (select from `+c.table+` where stream = $1 and point = 'leat:' || $2 and message_id = id)
+			on conflict (stream, point, partition) do update set message_id = excluded.message_id`, c.stream, c.point, string(log))
+	}
+	if err != nil {
+		return unavailable(err)
+	}
+	return nil
+}
+
+// save writes the new offsets to the locked rows of the offsets table.
 func (c offsets) save(ctx context.Context, tx pgx.Tx, h held) error {
 	if len(h.locked) == 0 {
 		return nil
@@ -106,16 +128,13 @@ func (c offsets) save(ctx context.Context, tx pgx.Tx, h held) error {
 	for _, n := range h.locked {
 		streamOffsets, ids = append(streamOffsets, int64(h.rows[n].Offset)), append(ids, int64(h.rows[n].MessageID))
 	}
-	tag, err := tx.Exec(ctx, `-- projection.save
+	_, err := tx.Exec(ctx, `-- projection.save
 		update `+c.table+` c set stream_offset = n.stream_offset, message_id = n.message_id
 		from unnest($3::integer[], $4::bigint[], $5::bigint[]) n (partition, stream_offset, message_id)
-		where c.stream = $1 and c.point = $2 and c.partition = n.partition and txid_status($6) <> 'aborted'`,
-		c.stream, c.point, h.locked, streamOffsets, ids, h.transaction)
+		where c.stream = $1 and c.point = $2 and c.partition = n.partition`,
+		c.stream, c.point, h.locked, streamOffsets, ids)
 	if err != nil {
 		return fmt.Errorf("save offsets %s: %w", c.table, err)
-	}
-	if tag.RowsAffected() == 0 {
-		return errEnded
 	}
 	return nil
 }

@@ -12,13 +12,14 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/api/client"
+	"leat/api/internal/apptx"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -56,8 +57,8 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 // lost are redelivered.
 //
 // Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
-// stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and a failure to create or
-// access the offsets table.
+// stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, a failure to create or access
+// the offsets table, and a failure to connect that waiting cannot fix, such as a wrong password.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
@@ -67,12 +68,16 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 	r := &runner{
 		leat: leat, db: db, handle: handle, stop: stop, bases: map[int]basis{},
 		offsets: offsets{
-			table:  pgx.Identifier(strings.Split(cmp.Or(config.Table, "leat_offsets"), ".")).Sanitize(),
+			table:  apptx.Quote(cmp.Or(config.Table, "leat_offsets")),
 			stream: config.Stream, point: config.Point,
 		},
 		log: cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point),
 	}
-	if err := r.run(running, config); !errors.Is(err, errInterrupted) {
+	err := r.run(running, config)
+	if failure := r.failure.Load(); failure != nil {
+		return *failure
+	}
+	if !errors.Is(err, errInterrupted) {
 		return err
 	}
 	return nil
@@ -87,6 +92,10 @@ type runner struct {
 	log     *slog.Logger
 	stop    func()                // ends the subscription, so that an error is not reported as a message's failure
 	failure atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
+
+	// busy guards these fields.
+	connected bool        // a transaction has begun since the start
+	spare     func() bool // lets the running transaction finish during a shutdown
 
 	// Only the subscription's handler uses these fields.
 	bases    map[int]basis // each partition's connection, lease and offset after its last batch
@@ -111,9 +120,6 @@ func (r *runner) run(running context.Context, config Config) error {
 	})
 	r.stop()
 	watching.Wait()
-	if failure := r.failure.Load(); failure != nil {
-		return *failure
-	}
 	return err
 }
 
@@ -159,7 +165,7 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 	for follows := false; !follows; {
 		var h held
 		err := r.persist(running, working, partitions, func(tx pgx.Tx) (err error) {
-			if h, err = r.offsets.lock(working, tx, partitions); err != nil {
+			if h, err = r.offsets.lock(running, tx, partitions); err != nil {
 				return err
 			}
 			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.bases[n] != basisOf(firsts[n], h.rows) }); !follows {
@@ -188,7 +194,8 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 
 // apply calls the handler for the messages that are new to the read model, and stores their offsets.
 func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h held) error {
-	passed, guarded := 0, &handlerTx{Tx: tx}
+	r.spare()
+	passed := 0
 	for _, m := range batch {
 		partition := m.Lease.Partition
 		if m.Offset <= h.rows[partition].Offset {
@@ -199,19 +206,14 @@ func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h
 			passed++
 			continue
 		}
-		err := r.handle(ctx, guarded, m)
-		if errors.Is(err, client.ErrStop) {
+		err := r.handle(ctx, tx, m)
+		if handled.Stops(err) {
 			r.stopping, err = true, nil // the whole batch counts as handled, so finish it before stopping
 		}
-		if err = cmp.Or(err, guarded.err); err != nil {
+		if err != nil {
 			return err
 		}
 		h.rows[partition] = domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
-		if tx.Conn().PgConn().TxStatus() == 'I' { // the handler ended the transaction: save offsets after its COMMIT, fail after a ROLLBACK
-			if err := r.offsets.save(ctx, tx, h); err != nil {
-				return err
-			}
-		}
 	}
 	if passed > 0 {
 		r.log.Warn("passed messages that were applied before; to rebuild the read model, delete its offsets",

@@ -3,13 +3,13 @@ package projection
 import (
 	"context"
 	"errors"
-	"fmt"
 	"regexp"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"leat/api/internal/apptx"
 	"leat/eventstore/supervise"
 )
 
@@ -17,14 +17,18 @@ import (
 // terminated.
 const frozenAfter = 10 * time.Second
 
-const (
-	lockNotAvailable = "55P03"
-	idleTimeout      = "25P03"
-)
+const lockNotAvailable = "55P03"
 
 // temporaryState matches the SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure,
 // a lack of resources, a shutdown, a lock timeout, and a primary that has become read-only.
 var temporaryState = regexp.MustCompile(`^(08|40|53|57P|55P03|25006)`)
+
+// Waiting cannot fix these failures to connect. wrongTarget ends only a projector that has never connected, because a
+// restore drops the database. The text decides, since some have no SQLSTATE, and others share theirs with an outage.
+var (
+	refused     = regexp.MustCompile(`SQLSTATE 28P01|SASL authentication failed|closed pool`)
+	wrongTarget = regexp.MustCompile(`SQLSTATE (3D000|42501)|role .* does not exist|no pg_hba.conf entry`)
+)
 
 // outageError marks a temporary outage, after which the projector waits and retries the transaction.
 type outageError struct {
@@ -49,7 +53,7 @@ func stateOf(err error) string {
 func (r *runner) persist(running, working context.Context, rows []int, work func(pgx.Tx) error) error {
 	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
 	for pause, idle := time.Duration(0), frozenAfter; ; {
-		err := r.transact(working, work)
+		err := r.transact(running, working, work)
 		outage, ok := errors.AsType[*outageError](err)
 		if !ok {
 			return err
@@ -58,7 +62,7 @@ func (r *runner) persist(running, working context.Context, rows []int, work func
 			return errInterrupted
 		}
 		r.log.Warn("waiting for "+outage.of, "error", err)
-		if stateOf(err) == lockNotAvailable && r.evict(working, rows, idle) {
+		if stateOf(err) == lockNotAvailable && r.evict(running, rows, idle) {
 			idle *= 2 // wait longer next time, or two slow projectors could kill each other's sessions forever
 		}
 		if pause = backoff.Next(pause); !supervise.Sleep(running, supervise.Jitter(pause)) {
@@ -67,23 +71,29 @@ func (r *runner) persist(running, working context.Context, rows []int, work func
 	}
 }
 
-// transact runs one transaction, and tells an outage from a failure of the work.
-func (r *runner) transact(ctx context.Context, work func(pgx.Tx) error) error {
+// transact runs one transaction, and tells an outage from a failure of the work. A shutdown interrupts it at once,
+// unless it has called the handler: the database may be silent.
+func (r *runner) transact(running, working context.Context, work func(pgx.Tx) error) error {
 	r.busy.Lock()
 	defer r.busy.Unlock()
-	tx, err := r.db.Begin(ctx)
-	if err != nil {
-		return unavailable(err)
-	}
-	defer func() { _ = tx.Rollback(ctx) }()
-	var broken bool
-	if err = work(tx); err != nil {
-		timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil // a handler's own timeout also closes the connection, but is not a database outage
-		broken = tx.Rollback(ctx) != nil && !timedOut
-	} else if err = tx.Commit(ctx); err != nil {
-		broken, err = stateOf(err) == "" || stateOf(err) == idleTimeout, fmt.Errorf("commit read model: %w", err)
-	}
-	if broken || temporaryState.MatchString(stateOf(err)) {
+	ctx, cancel := context.WithCancel(working)
+	defer cancel()
+	r.spare = context.AfterFunc(running, cancel)
+	defer r.spare()
+	began := false
+	lost, err := apptx.Run(ctx, r.db, func(tx pgx.Tx) error {
+		began, r.connected = true, true
+		return work(tx)
+	})
+	conn, single := r.db.(*pgx.Conn)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, apptx.ErrPartialCommit), single && conn.IsClosed() && running.Err() == nil,
+		!began && (refused.MatchString(err.Error()) || !r.connected && wrongTarget.MatchString(err.Error())):
+		r.fail(err)
+		return errInterrupted
+	case lost || !began || ctx.Err() != nil || temporaryState.MatchString(stateOf(err)):
 		return unavailable(err)
 	}
 	return err
@@ -92,7 +102,7 @@ func (r *runner) transact(ctx context.Context, work func(pgx.Tx) error) error {
 // evict terminates the database sessions of frozen projectors that have locked any of these offset rows, and reports
 // whether there were any.
 func (r *runner) evict(ctx context.Context, rows []int, idle time.Duration) (ended bool) {
-	err := r.transact(ctx, func(tx pgx.Tx) (err error) {
+	err := r.transact(ctx, ctx, func(tx pgx.Tx) (err error) {
 		ended, err = r.offsets.evict(ctx, tx, rows, idle)
 		return err
 	})
@@ -102,20 +112,4 @@ func (r *runner) evict(ctx context.Context, rows []int, idle time.Duration) (end
 		r.log.Warn("ended the database session of a frozen runner")
 	}
 	return ended
-}
-
-var errEnded = errors.New("the handler ended the transaction of its batch; use a savepoint instead")
-
-// handlerTx stops a handler from committing or rolling back the transaction, which all messages of the batch share.
-type handlerTx struct {
-	pgx.Tx
-
-	err error
-}
-
-func (t *handlerTx) Commit(ctx context.Context) error { return t.Rollback(ctx) }
-
-func (t *handlerTx) Rollback(context.Context) error {
-	t.err = errEnded
-	return t.err
 }

@@ -61,9 +61,10 @@ func (j *job) subscribe(ctx context.Context) error {
 
 // order holds the instructions that a test message's headers give its handler.
 type order struct {
-	Do, Until, Gate string
-	Odd             int
-	Error           any
+	Do, Until, Gate, Business string
+	Explicit                  bool
+	Odd                       int
+	Error                     any
 }
 
 func orderOf(content api.Content) (o order) {
@@ -120,6 +121,10 @@ func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
 		return j.cause(ctx, d.MessageID)
 	case "inbox":
 		return j.once(ctx, d)
+	case "apply":
+		return j.apply(ctx, d, o)
+	case "forward":
+		return j.forward(ctx)
 	}
 	return nil
 }

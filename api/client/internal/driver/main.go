@@ -29,7 +29,8 @@ type job struct {
 		Key, Kind, Value, ContentType string
 		Bytes                         []byte
 	}
-	Calls []keyCall
+	Calls     []keyCall
+	Scenarios []scenario
 
 	leat *client.Client
 }
@@ -54,7 +55,7 @@ func run() (err error) {
 	defer stop()
 	jobs := map[string]func(context.Context) error{
 		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.request, "ledger": j.ledger,
-		"keys": j.keys, "project": j.project, "replace": j.replace, "triage": j.triage,
+		"keys": j.keys, "project": j.project, "replace": j.replace, "triage": j.triage, "transactions": j.transactions,
 	}
 	return jobs[j.Do](ctx)
 }

@@ -95,6 +95,7 @@ func (j *job) project(ctx context.Context) error {
 		return err
 	}
 	defer pool.Close()
+	defer say("returned", fields{})
 	config := projection.Config{Stream: j.Channel, Point: j.Point, Partitions: j.Partitions, MaxBatch: j.Batch}
 	return projection.Run(ctx, j.leat, pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
 		if _, err := tx.Exec(ctx, "insert into applied values ($1)", m.MessageID); err != nil {

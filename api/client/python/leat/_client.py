@@ -195,6 +195,8 @@ class AsyncClient(EventStore, DeadLetters):
         caused_by: Causes | None = None,
     ) -> dict[str, Any]:
         """Returns a message as the HTTP API takes it."""
+        causes, their_log = causes_of(self, caused_by)
+        headers = {**their_log, **(headers or {})}
         message = {
             "routingKey": str(key) if isinstance(key, uuid.UUID) else key,
             "priority": priority,
@@ -203,7 +205,7 @@ class AsyncClient(EventStore, DeadLetters):
             "ttl": duration("ttl", ttl),
             "expiresAt": moment("expires_at", expires_at),
             "dedupId": uuid.uuid4().hex if dedup_id is None else dedup_id,
-            "causedBy": causes_of(self, caused_by),
+            "causedBy": causes,
         }
         return {field: value for field, value in message.items() if value} | encode(payload, content_type, headers)
 
@@ -472,8 +474,9 @@ class AsyncClient(EventStore, DeadLetters):
         """Applies a point's messages to a read model in PostgreSQL, each exactly once. It skips erased messages.
 
         A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable,
-        the runner waits, which counts no attempts. It ends as subscribe does with report_failures, or with the Error
-        offset_mismatch if the stream cannot continue the read model. Messages that it loses in a restore come again.
+        the runner waits, which counts no attempts. It ends as subscribe does with report_failures, with the driver's
+        error after a wrong password, or with the Error offset_mismatch if the stream cannot continue the read model.
+        Messages that it loses in a restore come again.
 
         :param point: a new one starts at the earliest message.
         :param handle: gets a cursor and a message. It must not end the transaction, or have effects outside it.

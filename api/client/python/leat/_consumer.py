@@ -72,6 +72,9 @@ class Consumer(Reader):
         """whether prefetched messages are on their way back to the queue"""
 
     def begin(self, frame: ConsumingFrame) -> None:
+        if self.log not in ("", frame.get("log")):  # in another log, earlier receipts mean something else
+            self._take_back(list(self.held))
+            self.settlements = {}
         self.fifo = frame["mode"] == "fifo"
         self.extend_every = seconds("lease", frame["lease"]) / 3  # leaves time for two retries
         self.working, self.finished = frame.get("working", False), []
@@ -176,7 +179,7 @@ class Consumer(Reader):
 
     def _accept(self, frame: DeliveriesFrame) -> None:
         for fields in frame["deliveries"]:
-            message, undecodable = read(fields)
+            message, undecodable = read(fields, log=self.log)
             # Without FIFO, serialize by message id: after a lost lease, a message may be
             # redelivered while its handler is still running.
             item = Item(message, message.key if self.fifo else str(message.id), undecodable, fields.get("alone", False))
@@ -223,6 +226,8 @@ class Consumer(Reader):
             self.finished.append(receipt)
         if isinstance(error, Stop):
             self.stop()
+        if item.message.log not in ("", self.log):
+            return  # in the present log, its receipt may name another message
         if raised is None or isinstance(error, Stop):
             self.settlements[receipt] = ACK  # ack even after a lost lease: the broker decides if it is too late
             return
@@ -249,7 +254,9 @@ class Consumer(Reader):
         self.returning = self.returning and RELEASE in self.settlements.values()
         if self.flow and self.paused != (paused := self.stalled or self.returning):
             if self.paused is None:
-                await self._tell_working([])  # tells the broker to start the processing timeout only when a handler starts
+                await self._tell_working(
+                    []
+                )  # tells the broker to start the processing timeout only when a handler starts
             self.paused = paused
             await socket.send_str(dumps({"type": "flow", "paused": paused}))
         elif spared := [receipt for receipt in self.spared if receipt in self.held and receipt not in self.settlements]:

@@ -3,20 +3,33 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from concurrent.futures import ThreadPoolExecutor
+import socket
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import suppress
+from queue import SimpleQueue
+from threading import Thread
 from typing import Any, TypeVar
+
+from leat._transaction import PartialCommit, Transaction, settled, to_its_end
 
 T = TypeVar("T")
 
 TEMPORARY = re.compile("08|40|53|57P|55P03|25006")
 """the SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure, a lack of
 resources, a shutdown, a lock timeout, and a primary that has become read-only"""
-IDLE = 0
-"""libpq's status of a connection without a transaction"""
+WRONG_PASSWORD = re.compile("password authentication failed|SASL authentication failed|no password supplied")
+WRONG_TARGET = re.compile("(database|role) .* does not exist|no pg_hba.conf entry|permission denied for database")
+"""ends only a runner that has never connected, because a restore drops the database. libpq gives no SQLSTATE here"""
+
+
+class Refused(Exception):
+    """Its cause is a failure to connect that waiting cannot fix."""
+
+
+class Interrupted(Exception):
+    """The runner ended while it waited."""
 
 
 class Outage(Exception):
@@ -36,86 +49,94 @@ def state_of(error: BaseException | None) -> str:
 
 
 class Database:
-    """One connection of psycopg.
+    """One connection of psycopg. The steps of a plain one run in a thread."""
 
-    A transaction consists of steps, which are coroutines. With a plain connection they never suspend, and run in a
-    thread.
-    """
+    tx: Transaction
 
-    def __init__(self, connect: Callable[[], Any]) -> None:
-        self.connect = connect
-        self.thread = ThreadPoolExecutor(1, "leat")
+    def __init__(self, connect: Callable[[], Any], stopped: asyncio.Future[Any]) -> None:
+        self.connect, self.stopped = connect, stopped
         self.busy = asyncio.Lock()
         self.connection: Any = None
-        self.cursor: Any = None
-        self.asynchronous = False
+        self.has_connected = False
+        self.calls: SimpleQueue[tuple[Future[Any], Callable[[], object]] | None] = SimpleQueue()
+        # Python would wait at its exit for the thread of an executor, which may be connecting to a silent host.
+        Thread(target=self.serve, name="leat", daemon=True).start()
+
+    def serve(self) -> None:
+        for future, call in iter(self.calls.get, None):
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(call())
+                except BaseException as error:
+                    future.set_exception(error)
+
+    def in_thread(self, call: Callable[[], T]) -> asyncio.Future[T]:
+        future: Future[T] = Future()
+        self.calls.put((future, call))
+        return asyncio.wrap_future(future)
 
     async def transact(self, work: Callable[[], Awaitable[T]]) -> T:
         """Runs a transaction, and tells an Outage from a failure of the work. After either, it disconnects."""
         async with self.busy:
+            if self.stopped.done():
+                raise Interrupted
             if self.connection is None:
                 await self.open()
             try:
-                if self.connection.autocommit:
-                    await self.run(self.execute, "begin")
+                await self.run(self.tx.begin)
                 result = await work()
-                await self.run(self.commit)
+                await self.run(self.tx.commit)
                 return result
             except BaseException as error:
-                temporary = self.cursor.connection.closed or TEMPORARY.match(state_of(error))
-                await self.disconnect()
-                if temporary and isinstance(error, Exception) and not isinstance(error, Outage):
-                    raise Outage(error) from error
-                raise
+                try:
+                    if isinstance(error, Exception) and not isinstance(error, Outage):
+                        if await self.run(self.tx.rollback):
+                            raise PartialCommit from error
+                        if self.tx.connection.closed or TEMPORARY.match(state_of(error)):
+                            raise Outage(error) from error
+                    raise
+                finally:
+                    await self.disconnect()
 
     async def open(self) -> None:
+        async def connect() -> Any:
+            return await settled(await self.in_thread(self.connect))
+
+        opening = asyncio.create_task(connect())
         try:
-            opened = await asyncio.get_running_loop().run_in_executor(self.thread, self.connect)
-            self.asynchronous = inspect.isawaitable(opened)
-            connection = await settled(opened)
-            self.connection, self.cursor = connection, connection.cursor()
+            await asyncio.wait({opening, self.stopped}, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            interrupted = opening.cancel()
+        if interrupted:
+            raise Interrupted
+        try:
+            self.tx = Transaction(opening.result())
+            self.connection, self.has_connected = opening.result(), True
         except Exception as error:
             kinds = {kind.__name__ for kind in type(error).__mro__}
-            if self.cursor is None and not kinds & {"OperationalError", "OSError"}:
-                raise  # a programming error, not an outage: connect has never succeeded
+            misconfigured = not kinds & {"OperationalError", "OSError"} or WRONG_TARGET.search(str(error))
+            if WRONG_PASSWORD.search(str(error)) or (misconfigured and not self.has_connected):
+                raise Refused from error
             raise Outage(error) from error
 
     async def run(self, step: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
-        if self.asynchronous:
-            return await step(*arguments)
-        result: T = await asyncio.get_running_loop().run_in_executor(self.thread, to_its_end, step, *arguments)
-        return result
+        return await (
+            step(*arguments) if self.tx.asynchronous else self.in_thread(lambda: to_its_end(step, *arguments))
+        )
+
+    def sever(self) -> None:
+        """Fails the running statement, which neither a cancellation nor close does if the database is silent."""
+        if self.connection is not None:
+            with (
+                suppress(Exception),
+                socket.fromfd(self.connection.fileno(), socket.AF_INET, socket.SOCK_STREAM) as end,
+            ):
+                end.shutdown(socket.SHUT_RDWR)
 
     async def disconnect(self) -> None:
-        connection, self.connection = self.connection, None
-        if connection is not None:
-            with suppress(Exception):  # close in the worker thread, so that a running database call ends first
-                await settled(await asyncio.shield(asyncio.wrap_future(self.thread.submit(connection.close))))
-
-    def in_transaction(self) -> bool:
-        return bool(self.cursor.connection.info.transaction_status != IDLE)
-
-    async def commit(self) -> None:
-        connection = self.cursor.connection
-        await (self.execute("commit") if connection.autocommit else settled(connection.commit()))
-
-    async def execute(self, statement: str, values: Mapping[str, object] | None = None) -> None:
-        await settled(self.cursor.execute(statement, values))
-
-    async def rows(self, statement: str, values: Mapping[str, object]) -> list[Any]:
-        await self.execute(statement, values)
-        return [
-            list(row.values()) if isinstance(row, Mapping) else row for row in await settled(self.cursor.fetchall())
-        ]
-
-
-async def settled(result: Any) -> Any:
-    return await result if inspect.isawaitable(result) else result
-
-
-def to_its_end(step: Callable[..., Coroutine[Any, Any, Any]], *arguments: object) -> Any:
-    try:
-        step(*arguments).send(None)
-    except StopIteration as end:
-        return end.value
-    raise TypeError("a plain connection returned an awaitable")
+        if self.connection is not None:
+            try:
+                with suppress(Exception):  # close in the thread, so that a running database call ends first
+                    await settled(await asyncio.shield(self.in_thread(self.connection.close)))
+            finally:
+                self.connection = None

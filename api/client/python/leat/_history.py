@@ -109,7 +109,7 @@ async def load_pages(
             start, messages, gaps = version, [], []
             continue
         gaps += page.get("gaps") or ([] if snapshot else infer_gaps(page, max(start, 1)))
-        messages += map(Message.of, page["messages"])
+        messages += (Message.of(fields, log=client._log) for fields in page["messages"])
         if "next" not in page or "appended" in page:
             return History(page["version"], first, messages, gaps, valid, basis), list(page.get("appended") or ())
         start = page["next"]

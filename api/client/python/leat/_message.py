@@ -36,6 +36,8 @@ class Message:
     """with a point that is no group: identifies the subscription. A commit that names it fails after a takeover"""
     stream: str = field(default="", compare=False)
     """in a subscription: the name of the stream"""
+    log: str = field(default="", compare=False)
+    """the ID of the log to which id and offset belong; "" if the broker is older than 1.5.0"""
 
     @property
     def version(self) -> int:
@@ -48,16 +50,16 @@ class Message:
         return list(self.fields.get("causedBy", ()))
 
     @staticmethod
-    def of(fields: Any, epoch: int = 0) -> Message:
+    def of(fields: Any, epoch: int = 0, log: str = "") -> Message:
         """Builds a message from the broker's JSON. Raises PayloadError."""
-        message, error = read(fields, epoch)
+        message, error = read(fields, epoch, log=log or fields.get("log", ""))
         if error:
             raise error
         return message
 
 
 def read(
-    fields: Any, epoch: int = 0, generation: int = 0, reader: str = "", stream: str = ""
+    fields: Any, epoch: int = 0, generation: int = 0, reader: str = "", stream: str = "", log: str = ""
 ) -> tuple[Message, PayloadError | None]:
     """Makes a message of fields. If it cannot be decoded, it has the raw payload, and comes with the error."""
     content = fields.get("payload")
@@ -76,7 +78,8 @@ def read(
         headers, payload, error = {}, raw, failure
     key, id = fields["routingKey"], fields["messageId"]
     attempt, offset = fields.get("attempt", 0), fields.get("offset", 0)
-    return Message(payload, key, headers, id, attempt, offset, epoch, fields, raw, generation, reader, stream), error
+    message = Message(payload, key, headers, id, attempt, offset, epoch, fields, raw, generation, reader, stream, log)
+    return message, error
 
 
 Handler = Callable[[Message], Awaitable[None] | None]

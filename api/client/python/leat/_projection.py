@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import itertools
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from leat._database import Database, Outage, settled, state_of
+from leat._database import Database, Interrupted, Outage, Refused, state_of
 from leat._errors import Error, Stop, decisive
 from leat._message import Message, dumps, pauses
 from leat._offsets import Offsets, Rows
-from leat._reader import Work, log
+from leat._reader import GRACE, Work, log
 from leat._subscription import Subscription
+from leat._transaction import PartialCommit, WrongHandler
 from leat._versions import EventStore
 from leat.types import Alignment
 
@@ -30,10 +30,6 @@ LOCK_NOT_AVAILABLE = "55P03"
 
 class Fatal(Exception):
     """Wraps an error that stops the runner and does not count as a message failure."""
-
-
-class Interrupted(Exception):
-    """The runner ended while it waited."""
 
 
 class Projection(Subscription):
@@ -54,20 +50,29 @@ class Projection(Subscription):
         if not parameters["point"]:
             raise ValueError("a projection needs a point")
         super().__init__(client, Work(self.handle_batch, 1, max_batch), parameters, True, True)
-        self.database = Database(connect)
+        self.database = Database(connect, self.stopped)
         self.offsets = Offsets(self.database, table, parameters["name"], self.point)
         self.handler = handle
         self.bases: dict[int, object] = {}
         """by partition: what its next message follows. While that stays the same, a batch needs no check"""
         self.stopping = False
         """whether the handler has raised Stop"""
+        self.applying = False
+        """whether the running transaction has called the handler"""
 
     async def run(self) -> None:
         try:
             await super().run()
         finally:
             await self.database.disconnect()
-            self.database.thread.shutdown(wait=False)
+            self.database.calls.put(None)
+
+    def stop(self) -> None:
+        if not self.stopped.done():  # only a handler is worth waiting for, since the database may be silent
+            if self.database.busy.locked() and not self.applying:
+                self.database.sever()
+            self.loop.call_later(GRACE, self.database.sever)
+        super().stop()
 
     async def _read(self) -> None:
         # Reach the database before subscribing, so that a projector that cannot connect does not
@@ -86,6 +91,8 @@ class Projection(Subscription):
             self.stop()
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
+        if self.failure is not None and not isinstance(self.failure, Interrupted):
+            raise self.failure
 
     async def watch(self) -> None:
         """Notices a restore of the read model while no message arrives."""
@@ -100,7 +107,13 @@ class Projection(Subscription):
         while True:
             try:
                 return await self.database.transact(work)
+            except (Refused, PartialCommit, WrongHandler) as error:
+                cause = error.__cause__ if isinstance(error, Refused) else error
+                self.fail(cause or error)  # stop the projector first, so that no message is blamed for the error
+                raise Interrupted from None
             except Outage as outage:
+                if self.stopped.done():
+                    raise Interrupted from None
                 log.warning("point %s: %s", self.point, outage)
                 if state_of(outage) == LOCK_NOT_AVAILABLE and await self.evict(rows, idle):
                     idle *= 2  # wait longer, or two slow projectors could kill each other's sessions forever
@@ -138,7 +151,10 @@ class Projection(Subscription):
             raise
 
     async def check(self, firsts: Mapping[int, Message], locked: list[int]) -> tuple[Rows, Alignment]:
+        log_id = next(iter(firsts.values())).log if firsts else await self.log_of_broker()
         held = await self.database.run(self.offsets.lock, locked)
+        if log_id:
+            await self.database.run(self.offsets.bind, log_id)
         body = {
             "offsets": [{"partition": n, "offset": offset, "messageId": id} for n, (offset, id) in held.rows.items()],
             "locked": locked,
@@ -158,6 +174,16 @@ class Projection(Subscription):
         await self.database.run(self.offsets.save, held)
         return held.rows, result
 
+    async def log_of_broker(self) -> str:
+        """Returns the ID of the broker's log, or "" if the broker is too old to have one."""
+        try:
+            identity = await self.client._send("GET", "/v1/log/identity", {}, None, ALIGN_TIMEOUT)
+        except Error as error:
+            if error.status == 404:
+                return ""
+            raise Outage(error, "the broker to check the stored offsets") from error
+        return str(identity["id"])
+
     async def handle_batch(self, batch: list[Message]) -> None:
         self.stopping = False
         kept = (message for message in batch if message.raw or "leat-erased" not in message.headers)
@@ -167,6 +193,8 @@ class Projection(Subscription):
         except Fatal as fatal:
             self.fail(fatal.args[0])
             raise
+        finally:
+            self.applying = False
         if self.stopping:
             raise Stop
 
@@ -184,7 +212,7 @@ class Projection(Subscription):
 
     async def apply(self, batch: list[Message], firsts: Mapping[int, Message]) -> Rows | None:
         """Applies a batch, and returns the new rows. Returns None instead if the batch needs a check."""
-        held, passed = await self.offsets.lock(list(firsts)), 0
+        tx, held, passed = self.database.tx, await self.offsets.lock(list(firsts)), 0
         if any(self.bases.get(n) != basis_of(message, held.rows) for n, message in firsts.items()):
             return None
         for message in batch:
@@ -196,22 +224,21 @@ class Projection(Subscription):
                 passed += 1
                 continue
             try:
-                result = self.handler(self.database.cursor, message)
-                if inspect.isawaitable(result) != self.database.asynchronous:
-                    raise Fatal(TypeError("the handler must be async if the connection is, and only then"))
-                await settled(result)
+                self.applying = True
+                await tx.call(self.handler, message)
             except BaseException as error:
                 if not isinstance(decisive(error), Stop):
                     raise
                 self.stopping = True  # the whole batch counts as handled, so finish it before stopping
             held.rows[partition_of(message)] = message.offset, message.id
-            if not self.database.in_transaction():  # the handler committed (save offsets) or rolled back (fail)
+            if tx.ended():  # the handler committed (save offsets) or rolled back (fail)
                 await self.offsets.save(held)
-                await self.database.commit()
+                await tx.commit()
+                await tx.begin()
         await self.offsets.save(held)
         if passed:
             text = "point %s: passed %d messages that were applied before; to rebuild, delete its offsets in %s"
-            log.warning(text, self.point, passed, self.offsets.table)
+            log.warning(text, self.point, passed, self.offsets.table.name)
         return held.rows
 
 

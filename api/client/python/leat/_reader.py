@@ -99,6 +99,8 @@ class Reader(ABC):
         self.question: tuple[Any, asyncio.Future[Any]] | None = None
         self.listening: asyncio.Task[None] | None = None
         self.socket: aiohttp.ClientWebSocketResponse | None = None
+        self.log = ""
+        """the ID of the log at the latest connection"""
         self.causes = False
         """whether the message of a handler is the cause of what it publishes"""
 
@@ -220,6 +222,7 @@ class Reader(ABC):
             self.socket = socket
             self.causes = frame.get("causes", False) and self.client._auto_cause
             self.begin(frame)
+            self.log = frame.get("log", "")
             await self._serve(socket)
         finally:
             self.socket = None
@@ -336,7 +339,8 @@ class Reader(ABC):
             return batch[0].undecodable
         argument = [item.message for item in batch] if self.work.max_batch else batch[0].message
         try:
-            with handling(self.client, batch[0].message.id if self.causes and not self.work.max_batch else None):
+            cause = batch[0].message.id if self.causes and not self.work.max_batch else None
+            with handling(self.client, cause, batch[0].message.log):
                 if self.threads:
                     result, error = await self._in_thread(batch, argument)
                     if error is not None:

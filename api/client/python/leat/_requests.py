@@ -40,4 +40,4 @@ async def await_reply(client: Transport, queue: str, correlation: str) -> Messag
         for fields in parse(response.decode(), "deliveries")["deliveries"]:
             with suppress(Error):  # an unacked reply expires anyway
                 await client.call("POST", "/v1/queues/{name}/ack", {"receipts": [fields["receipt"]]}, name=queue)
-            return Message.of(fields)
+            return Message.of(fields, log=client._log)

@@ -88,6 +88,7 @@ class Subscription(Reader):
         if not first and self.group and not frame["resumed"]:
             raise Error("point_not_found", f"The point {self.point} was deleted.")
         self.epoch = self.parameters["epoch"] = frame["epoch"]
+        self.parameters["log"] = frame.get("log")  # a broker of another log refuses the next connection
         generation = frame.get("generation", 0)
         if frame["resumed"] and self.generation not in (0, generation):
             self.moved = True  # the point was reset while this client was disconnected
@@ -153,7 +154,7 @@ class Subscription(Reader):
             if not self.group and fields["offset"] < self.received:
                 continue  # already buffered or handled
             self.received = max(self.received, fields["offset"] + 1)
-            message, undecodable = read(fields, self.epoch, self.generation, reader, stream)
+            message, undecodable = read(fields, self.epoch, self.generation, reader, stream, self.log)
             item = Item(message, message.key if self.work.concurrency > 1 else None, undecodable)
             self.progress[fields.get("lease", "")].append(item)
             self.push(item)

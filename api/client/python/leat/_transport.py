@@ -35,6 +35,8 @@ class Transport:
         self._ssl = ssl
         self._identity = self._url, token, ssl
         self._auto_cause = auto_cause
+        self._log = ""
+        """the log ID in the latest response"""
         self._session: aiohttp.ClientSession | None = None
 
     async def close(self) -> None:
@@ -60,7 +62,11 @@ class Transport:
         headers: Mapping[str, str] | None = None,
     ) -> Any:
         data = await self._fetch(method, path, parameters, body, silence, headers)
-        return json.loads(data) if data else None
+        result: Any = json.loads(data) if data else None
+        if self._log and path.endswith("/poll"):  # so that Message.of knows the log
+            for delivery in result["deliveries"]:
+                delivery["log"] = self._log
+        return result
 
     async def _fetch(
         self,
@@ -85,7 +91,9 @@ class Transport:
                 raise_for_status=False,  # check the status ourselves: Debian 12's aiohttp ignores a callback here
             ) as response:
                 await _check(response)
-                return await response.read()
+                data = await response.read()
+        self._log = response.headers.get("Leat-Log", "")
+        return data
 
     async def _open(self, path: str, parameters: Mapping[str, Any]) -> aiohttp.ClientWebSocketResponse:
         return await self._connections().ws_connect(
@@ -122,6 +130,11 @@ class Transport:
         ]
         base = "http://localhost" if self._url.startswith("unix:") else self._url
         return URL(base + path, encoded=True).with_query(query)
+
+
+def log_header(log: str) -> dict[str, str]:
+    """Returns the header with which a broker refuses offsets of another log."""
+    return {"Leat-Log": log} if log else {}
 
 
 def _query_value(value: Any) -> str:

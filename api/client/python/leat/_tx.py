@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import inspect
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, TypedDict
@@ -11,6 +10,7 @@ from typing import Any, TypedDict
 from leat._causes import Causes, causes_of
 from leat._history import key_of
 from leat._payload import dumps, encode
+from leat._transaction import is_async
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment, seconds
 
@@ -18,7 +18,9 @@ PUBLISH = """
 select leat.publish(%s::text, decode(%s::text, 'base64'), %s::text, %s::text::jsonb, %s::text, %s::smallint,
     coalesce(%s::text::timestamptz, clock_timestamp() + %s::text::interval),
     coalesce(%s::text::timestamptz, clock_timestamp() + %s::text::interval),
-    %s::text, %s::bigint[]) as id"""
+    %s::text, %s::bigint[]) as id
+from set_config('leat.client', %s::text, true)"""
+"""leat.publish takes the client's name from a setting, which older brokers ignore"""
 
 Statement = tuple[str, tuple[object, ...]]
 
@@ -60,7 +62,8 @@ def publish_statement(
         raise ValueError("delay and ttl must not be negative")
     if (delay and deliver_at) or (ttl and expires_at):
         raise ValueError("give either delay or deliver_at, and either ttl or expires_at")
-    content = encode(payload, content_type, headers)
+    causes, their_log = causes_of(client, caused_by)
+    content = encode(payload, content_type, {**their_log, **(headers or {})})
     if "payload" in content:
         data, default_type = base64.b64encode(dumps(payload).encode()).decode(), "application/json"
     else:
@@ -77,20 +80,13 @@ def publish_statement(
         moment("expires_at", expires_at),
         duration("ttl", ttl or None),
         key_of(dedup_id) if dedup_id else None,
-        causes_of(client, caused_by) or None,
+        causes or None,
+        client._name or "",
     )
 
 
 def cancel_statement(queue: str, key: Key) -> Statement:
     return "select leat.cancel(%s::text, %s::text) as id", (queue, key_of(key or ""))
-
-
-def is_async(tx: Any) -> bool:
-    """Raises TypeError for pools, ORM sessions and asyncpg, before a statement can abort their transaction."""
-    if not (hasattr(tx, "cursor") or hasattr(tx, "fetchone")) or hasattr(tx, "fetchval"):
-        kind = type(tx)
-        raise TypeError(f"tx must be a connection or cursor of psycopg, not a {kind.__module__}.{kind.__name__}")
-    return inspect.iscoroutinefunction(getattr(tx, "execute", None))
 
 
 def execute(tx: Any, statement: Statement) -> int:

@@ -18,7 +18,7 @@ from leat._message import Message, dumps, pauses
 from leat._payload import encode
 from leat._publisher import RETRY_FOR
 from leat._snapshots import Folding, Snapshots
-from leat._transport import Transport
+from leat._transport import Transport, log_header
 from leat._values import Duration, Key, duration, seconds
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
 
@@ -104,9 +104,10 @@ class EventStore(Transport):
             log.warning(LIST_AS_PAYLOAD, stream)
         name = uuid.uuid4().hex if dedup_id is None else dedup_id
         messages: list[dict[str, Any]] = []
-        causes = causes_of(self, caused_by)
+        causes, their_log = causes_of(self, caused_by)
+        headers = {**their_log, **(headers or {})}
         for n, event in enumerate(map(event_of, payloads)):
-            message = encode(event.payload, event.content_type or content_type, {**(headers or {}), **event.headers})
+            message = encode(event.payload, event.content_type or content_type, {**headers, **event.headers})
             message |= {"routingKey": key, "expectedVersion": expected_version + n}
             if causes:
                 message["causedBy"] = causes
@@ -217,10 +218,15 @@ class EventStore(Transport):
     async def transact(self, transaction: Transaction) -> TransactionResult:
         """Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent."""
         body: dict[str, Any] = dict(transaction)
-        if (causes := causes_of(self, None)) and body.get("publish") and not body.get("noAutoCause"):
+        causes, their_log = causes_of(self, None)
+
+        def caused(message: Mapping[str, Any]) -> Mapping[str, Any]:
+            headers = {**their_log, **(message.get("headers") or {})}
+            return message if "causedBy" in message else {**message, "causedBy": causes, "headers": headers}
+
+        if causes and body.get("publish") and not body.get("noAutoCause"):
             body["publish"] = [
-                {**part, "messages": [{"causedBy": causes, **message} for message in part.get("messages", ())]}
-                for part in body["publish"]
+                {**part, "messages": [*map(caused, part.get("messages", ()))]} for part in body["publish"]
             ]
         result: TransactionResult = await self.call("POST", "/v1/transactions", body)
         return result
@@ -235,8 +241,9 @@ class EventStore(Transport):
 
     async def _commit(self, stream: str, point: str, message: Message, offset: int, ignored: Sequence[str]) -> None:
         body = {"offset": offset, "epoch": message.epoch, **delivery_of(message)}
+        path, names = "/v1/streams/{name}/points/{point}/commit", {"name": stream, "point": point}
         try:
-            await self.call("POST", "/v1/streams/{name}/points/{point}/commit", body, name=stream, point=point)
+            await self._send("POST", path, names, dumps(body).encode(), 300, log_header(message.log))
         except Error as error:
             if error.code not in ignored:
                 raise

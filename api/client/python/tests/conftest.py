@@ -50,15 +50,18 @@ class Broker:
         self.process.kill()
         self.process.wait()
 
+    def close(self) -> None:
+        self.process.terminate()
+        self.process.wait()
+        self.reserved.close()
+        shutil.rmtree(self.folder)
+
 
 @pytest.fixture(scope="session")
 def broker() -> Iterator[Broker]:
     broker = Broker()
     yield broker
-    broker.process.terminate()
-    broker.process.wait()
-    broker.reserved.close()
-    shutil.rmtree(broker.folder)
+    broker.close()
 
 
 @pytest.fixture

@@ -122,6 +122,10 @@ async def handle(message: leat.Message) -> None:
             await cause(message)
         case "commit":
             await call("commit", channel, point, message)
+        case "apply" | "forward":
+            import driver_transactions
+
+            await getattr(driver_transactions, message.headers["do"])(SYNC, job, message)
         case "inbox" if once(message) if SYNC else await once_async(message):
             raise RuntimeError("after the effect")
     binary = isinstance(message.payload, bytes)
@@ -380,6 +384,10 @@ async def main() -> None:
             await asyncio.gather(*(each(n, given) for n, given in enumerate(job["messages"])))
         case "project":
             await project()
+        case "transactions":
+            import driver_transactions
+
+            await driver_transactions.run(SYNC, job, client, say)
         case "keys":
             for given in job["calls"]:
                 await call_key(given)

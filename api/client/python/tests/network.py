@@ -65,12 +65,18 @@ class Network:
         for connection in self.connections:
             connection.forgotten = True
 
-    def close(self) -> None:
-        self.open.set()
-        for end in self.listener, *(end for connection in self.connections for end in connection.ends):
+    def cut(self) -> None:
+        for end in [end for connection in self.connections for end in connection.ends]:
             with suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)
             end.close()
+
+    def close(self) -> None:
+        self.open.set()
+        with suppress(OSError):
+            self.listener.shutdown(socket.SHUT_RDWR)
+        self.listener.close()
+        self.cut()
 
 
 class Connection:

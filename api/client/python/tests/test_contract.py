@@ -20,6 +20,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from threading import Barrier
 from typing import Any, TypeVar
@@ -103,6 +104,7 @@ class Stage:
         self.drivers: list[Driver] = []
         self.networks: list[Network] = []
         self.scenario = ""
+        self.closing = ExitStack()
 
     def network(self, seed: str | None = None, **options: Any) -> Network:
         self.networks.append(Network(self.broker.port, seed, **options))
@@ -176,6 +178,7 @@ class Stage:
             for network in self.networks:
                 network.close()
             self.api.close()
+            self.closing.close()
 
 
 def any_failure_becomes_a_dead_letter(s: Stage) -> None:

@@ -15,6 +15,7 @@ interface Handling {
    * context.
    */
   id?: number
+  log?: string
 }
 
 interface Storage {
@@ -32,11 +33,15 @@ const hooks = (globalThis as unknown as Runtime).process?.getBuiltinModule?.('no
 const storage = hooks && new hooks.AsyncLocalStorage()
 
 /** Calls the handler of a message, which is meanwhile the automatic cause of what the handler publishes. */
-export async function handling(client: Transport, id: number, handler: () => unknown): Promise<unknown> {
+export async function handling(
+  client: Transport,
+  message: { messageId: number; log?: string },
+  handler: () => unknown,
+): Promise<unknown> {
   if (!storage || !client.recordsCauses || client.options.autoCause === false) {
     return withoutCause(handler)
   }
-  const call: Handling = { client, id }
+  const call: Handling = { client, id: message.messageId, log: message.log }
   try {
     return await storage.run(call, handler)
   } finally {
@@ -58,4 +63,10 @@ export function causesOf(client: Transport, given?: number[] | null): number[] |
   // Record the handled message as the cause only when publishing to the same broker as the same user: ids are per
   // broker, and another user may lack the right to refer to that message.
   return call?.id && client.options.autoCause !== false && client.sameAs(call.client) ? [call.id] : undefined
+}
+
+/** Adds the header that names the log of the causes, if the handled message is one. Another log does not look them up. */
+export function withLog<H extends object | undefined>(causes: number[] | null | undefined, headers: H): H {
+  const call = storage?.getStore()
+  return call?.id && call.log && causes?.includes(call.id) ? { 'leat-log': call.log, ...headers } : headers
 }

@@ -1,8 +1,7 @@
-import { type CauseOptions, causesOf, handling, withoutCause } from './causes.js'
+import { type CauseOptions, causesOf, handling, withLog, withoutCause } from './causes.js'
 import { atLeastOne, type BatchOptions, type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
 import { LeatError } from './error.js'
 import { awaitFlow, complete, pageOf, type WaitForFlowOptions } from './flows.js'
-import type { Database } from './inbox.js'
 import { stringify } from './json.js'
 import { type ContentOptions, encode, type Received, received } from './payload.js'
 import { FailurePolicy, needs } from './policy.js'
@@ -10,6 +9,7 @@ import { Projection, type ProjectOptions } from './projection.js'
 import { Publisher, randomId, responseTimeout } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
+import type { Database } from './transaction.js'
 import { cancelTx, publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
 import { EventStore, retryUntilKnown } from './versions.js'
@@ -81,7 +81,14 @@ export class Client extends EventStore {
     payload: unknown,
     options: Omit<PublishOptions, 'expectedVersion'> = {},
   ): Promise<number> {
-    return publishTx(tx, channel, payload, { ...options, causedBy: causesOf(this, options.causedBy) })
+    const causedBy = causesOf(this, options.causedBy)
+    return publishTx(
+      tx,
+      channel,
+      payload,
+      { ...options, causedBy, headers: withLog(causedBy, options.headers) },
+      this.options.name,
+    )
   }
 
   /**
@@ -164,7 +171,7 @@ export class Client extends EventStore {
     const causedBy = causesOf(this, options.causedBy)
     const line = (content: object) =>
       stringify({ ...others, ...content, causedBy, routingKey: key, dedupId: dedupId || undefined })
-    const content = encode(payload, options)
+    const content = encode(payload, { ...options, headers: withLog(causedBy, options.headers) })
     return { key: key ?? '', dedupId, json: content instanceof Promise ? content.then(line) : line(content) }
   }
 
@@ -258,8 +265,7 @@ export class Client extends EventStore {
     handler: (message: Delivery<T>, signal: AbortSignal) => unknown,
     options: ConsumeOptions = {},
   ): Promise<void> {
-    const handle = (message: Delivery<T>, signal: AbortSignal) =>
-      handling(this, message.messageId, () => handler(message, signal))
+    const handle = (message: Delivery<T>, signal: AbortSignal) => handling(this, message, () => handler(message, signal))
     return new Consumer<T>(this, queue, ([message], signal) => handle(message as Delivery<T>, signal), options, 1).run()
   }
 
@@ -300,7 +306,7 @@ export class Client extends EventStore {
     if (typeof handler !== 'function') {
       return this.iterate(stream, handler)
     }
-    const handle = (message: StreamMessage<T>) => handling(this, message.messageId, () => handler(message))
+    const handle = (message: StreamMessage<T>) => handling(this, message, () => handler(message))
     return this.subscribeBatches<T>(stream, ([message]) => handle(message as StreamMessage<T>), { ...options, maxBatch: 1 })
   }
 
@@ -317,8 +323,8 @@ export class Client extends EventStore {
    * Applies a point's messages to a read model in PostgreSQL, each exactly once. It skips erased messages.
    *
    * A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable, the runner
-   * waits, which counts no attempts. It ends as subscribe does with reportFailures, or with the error offset_mismatch if the
-   * stream cannot continue the read model. Messages that it loses in a restore come again.
+   * waits, which counts no attempts. It ends as subscribe does with reportFailures, with the driver's error after a wrong
+   * password, or with the error offset_mismatch if the stream cannot continue the read model. Messages that it loses in a restore come again.
    *
    * @param point a new one starts at the earliest message.
    * @param handler it must not end the transaction, or have effects outside it.

@@ -143,6 +143,11 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     return { consumer: this.client.options.name, routingKeys: keys, ...others, prefetch }
   }
 
+  protected override changeLog(): void {
+    this.drop()
+    this.settlements.clear()
+  }
+
   protected override begin(frame: Schemas['ConsumingFrame']): void {
     this.fifo = frame.mode === 'fifo'
     this.connected = true
@@ -387,7 +392,10 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   private settle(held: Held<T>, how: Settlement): void {
-    const { receipt, key } = held.message
+    const { receipt, key, log } = held.message
+    if (log && log !== this.log) {
+      return // in the present log, its receipt may name another message
+    }
     if (how !== ack) {
       if (this.held.get(receipt) !== held) {
         return // the lease was lost, so another consumer may have the message

@@ -1,6 +1,7 @@
 // The table in which a read model stores its offsets. The Go and Python clients use the same statements.
 
-import { type Database, quoted } from './inbox.js'
+import { LeatError } from './error.js'
+import { createTable, type Database, quoted } from './transaction.js'
 import type { Schemas } from './types.js'
 
 /** By partition: the last message that was applied. The broker defines the negative rows. */
@@ -10,7 +11,6 @@ export type Rows = Map<number, Schemas['StoredOffset']>
 export interface Held {
   rows: Rows
   locked: number[]
-  transaction: unknown
 }
 
 /** Makes the runner wait and repeat a transaction. */
@@ -20,6 +20,8 @@ export class Outage extends Error {
   }
 }
 
+const columns = `stream text not null, point text not null, partition integer not null, stream_offset bigint not null,
+  message_id bigint not null, primary key (stream, point, partition)`
 const key = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::text, $2::text))`
 
 /** The rows of one point. */
@@ -37,23 +39,41 @@ export class Offsets {
    * counts as an outage, because a restore grants them last.
    */
   async create(tx: Database): Promise<void> {
-    if ((await tx.query('select where to_regclass($1) is null', [this.table])).rowCount) {
-      // Take a lock, because "create table if not exists" can fail when several projectors start at once.
-      await tx.query(`select pg_advisory_xact_lock(hashtext('leat_offsets'));
-        create table if not exists ${this.table} (
-          stream text not null,
-          point text not null,
-          partition integer not null,
-          stream_offset bigint not null,
-          message_id bigint not null,
-          primary key (stream, point, partition)
-        )`)
-    }
+    await createTable(tx, this.table, 'select where to_regclass($1) is null', 'leat_offsets', columns)
     const denied = `select p from unnest(array['SELECT', 'INSERT', 'UPDATE']) p where not has_any_column_privilege($1::text, p)`
     const { rows } = await tx.query(denied, [this.table])
     if (rows.length > 0) {
       throw new Error(`The database role needs ${rows.map(({ p }) => p).join(', ')} on the offsets table ${this.table}.`)
     }
+    await this.read(tx) // fails if the table has other columns
+  }
+
+  private async read(tx: Database): Promise<Rows> {
+    const read = `select partition, stream_offset, message_id from ${this.table} where stream = $1 and point = $2`
+    const rows: Rows = new Map()
+    for (const row of (await tx.query(read, this.names)).rows) {
+      const partition = Number(row.partition)
+      rows.set(partition, { partition, offset: Number(row.stream_offset), messageId: Number(row.message_id) })
+    }
+    return rows
+  }
+
+  /** Records the log of the offsets, and throws if they belong to another. */
+  async bind(tx: Database, log: string): Promise<void> {
+    const { table, names } = this
+    const query = (text: string) => tx.query(text, [...names, log]).catch((error) => Promise.reject(new Outage(error)))
+    const { rows } = await query(`select lpad(to_hex(message_id), 16, '0') as log from ${table}
+      where stream = $1 and point = 'leat:' || $2 and message_id <> ('x' || $3)::bit(64)::bigint
+        and exists (select from ${table} where stream = $1 and point = $2 and stream_offset >= 0)`)
+    if (rows[0]) {
+      const detail =
+        `The offsets of point ${names[1]} in ${table} belong to log ${rows[0].log}, but this broker has log ${log}. If the ` +
+        'stream has moved, and the read model has all of its earlier messages, delete these offsets and start again.'
+      throw new LeatError('offset_mismatch', detail)
+    }
+    await query(`insert into ${table} select $1::text, 'leat:' || $2, -1, -1, id from (select ('x' || $3)::bit(64)::bigint) log (id)
+      where not exists (select from ${table} where stream = $1 and point = 'leat:' || $2 and message_id = id)
+      on conflict (stream, point, partition) do update set message_id = excluded.message_id`)
   }
 
   /** Keeps other runners from some rows until the transaction ends. No message is to blame if that fails. */
@@ -68,35 +88,27 @@ export class Offsets {
         [...names, locked, table],
       )
       const lock = `insert into ${table} as c select $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
-        on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
-        returning txid_current()::text as id`
-      const transaction = locked.length > 0 && (await tx.query(lock, [...names, locked])).rows[0]?.id
-      const read = `select partition, stream_offset, message_id from ${table} where stream = $1 and point = $2`
-      const rows: Rows = new Map()
-      for (const row of (await tx.query(read, names)).rows) {
-        const partition = Number(row.partition)
-        rows.set(partition, { partition, offset: Number(row.stream_offset), messageId: Number(row.message_id) })
+        on conflict (stream, point, partition) do update set stream_offset = c.stream_offset`
+      if (locked.length > 0) {
+        await tx.query(lock, [...names, locked])
       }
-      return { rows, locked, transaction }
+      return { rows: await this.read(tx), locked }
     } catch (error) {
       throw new Outage(error)
     }
   }
 
-  /** Writes the locked rows, unless their transaction was rolled back. */
-  async save(tx: Database, { rows, locked, transaction }: Held): Promise<void> {
+  /** Writes the locked rows. */
+  async save(tx: Database, { rows, locked }: Held): Promise<void> {
     if (locked.length === 0) {
       return
     }
-    const { rowCount } = await tx.query(
+    await tx.query(
       `update ${this.table} c set stream_offset = n.stream_offset, message_id = n.message_id
       from unnest($3::integer[], $4::bigint[], $5::bigint[]) n (partition, stream_offset, message_id)
-      where c.stream = $1 and c.point = $2 and c.partition = n.partition and txid_status($6) <> 'aborted'`,
-      [...this.names, locked, locked.map((n) => rows.get(n)?.offset), locked.map((n) => rows.get(n)?.messageId), transaction],
+      where c.stream = $1 and c.point = $2 and c.partition = n.partition`,
+      [...this.names, locked, locked.map((n) => rows.get(n)?.offset), locked.map((n) => rows.get(n)?.messageId)],
     )
-    if (!rowCount) {
-      throw new Error('The handler ended the transaction of its batch; use a savepoint instead.')
-    }
   }
 
   /** Ends the sessions of frozen runners that hold some of these rows, and resolves to whether there were any. */

@@ -2,10 +2,10 @@
 
 import type { BatchOptions } from './consumer.js'
 import { LeatError } from './error.js'
-import { type Database, type Emitter, guard } from './inbox.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { abortable, pauses, sleep } from './pauses.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
+import { type Database, type Emitter, expect, guard, PartialCommit, Transaction } from './transaction.js'
 import type { Transport } from './transport.js'
 import type { Schemas } from './types.js'
 
@@ -36,8 +36,12 @@ interface Subscriber extends Pick<Transport, 'call'> {
 /** By partition: the first message of a batch. */
 type Firsts = Map<number, StreamMessage<unknown>>
 
+/** The work of a transaction. It calls spare before the handler, so that a shutdown lets it finish. */
+type Work<R> = (tx: Database, spare: () => void) => Promise<R>
+
 const watchEvery = 5000
 const alignTimeout = 15_000
+const grace = 10_000 // ms for which a shutdown waits for a transaction that has called the handler
 const frozenAfter = 10 // seconds that a blocking projector may idle in a transaction before its session is ended
 const lockNotAvailable = '55P03'
 
@@ -48,6 +52,11 @@ const lockNotAvailable = '55P03'
  */
 const temporary = /^(08(?!P01)|40|53|57P|55P03|25006)/
 
+// Waiting cannot fix these failures to connect. wrongTarget ends only a runner that has never connected, because a restore drops
+// the database. The text decides, since some have no SQLSTATE, and others share theirs with an outage.
+const refused = /^28P01|SASL|after calling end/
+const wrongTarget = /^(3D000|42501)|role .* does not exist|no pg_hba.conf entry|Invalid URL/
+
 /** Applies each batch of a subscription in one transaction, together with its last offset. */
 export class Projection<T> {
   private readonly offsets: Offsets
@@ -57,6 +66,7 @@ export class Projection<T> {
   private readonly bases = new Map<number, string>()
   /** What has ended the runner, other than a message. */
   private failure: unknown
+  private connected = false
 
   constructor(
     private readonly client: Subscriber,
@@ -68,6 +78,8 @@ export class Projection<T> {
     if (!point || typeof options.pool?.connect !== 'function') {
       throw new TypeError('A projection needs a point and a pool.')
     }
+    expect('stream', stream, 'string')
+    expect('handler', handler, 'function')
     this.offsets = new Offsets(options.table ?? 'leat_offsets', stream, point)
     this.signal = AbortSignal.any([this.stop.signal, options.signal ?? this.stop.signal])
   }
@@ -86,7 +98,7 @@ export class Projection<T> {
       const options = { point, from: 'earliest', partitions, maxBatch, signal, reportFailures: true, onError }
       await this.client.subscribeBatches<T>(stream, (batch) => this.handle(batch), options)
     } catch (error) {
-      if (error !== interrupted) {
+      if (error !== interrupted && !this.failure) {
         throw error
       }
     } finally {
@@ -118,7 +130,7 @@ export class Projection<T> {
   }
 
   /** Repeats a transaction that locks these rows until it ends without an outage. */
-  private async persist<R>(rows: number[], work: (tx: Connection) => Promise<R>): Promise<R> {
+  private async persist<R>(rows: number[], work: Work<R>): Promise<R> {
     for (let pause = pauses(), idle = frozenAfter; !this.signal.aborted; await sleep(pause(), this.signal)) {
       try {
         return await this.transact(work)
@@ -145,32 +157,45 @@ export class Projection<T> {
   private async connect(): Promise<Connection> {
     const connecting = this.options.pool.connect()
     try {
-      return await abortable(connecting, this.signal)
+      const connection = await abortable(connecting, this.signal)
+      this.connected = true
+      return connection
     } catch (error) {
       connecting.then((late) => late.release()).catch(() => {})
+      const text = `${stateOf(error)} ${error}`
+      if (refused.test(text) || (!this.connected && wrongTarget.test(text))) {
+        this.fail(error)
+      }
       throw this.signal.aborted ? interrupted : new Outage(error)
     }
   }
 
-  /** Runs a transaction, and tells an Outage from a failure of the work. */
-  private async transact<R>(work: (tx: Connection) => Promise<R>): Promise<R> {
-    const connection = await this.connect()
-    let failed = true
-    guard(connection)
+  /** Runs a transaction, and tells an Outage from a failure of the work. A shutdown ends it: the database may be silent. */
+  private async transact<R>(work: Work<R>): Promise<R> {
+    const transaction = new Transaction(await this.connect(), true)
+    const cut = new AbortController()
+    let patience = 0
+    let timer: ReturnType<typeof setTimeout> | undefined
+    const spare = () => {
+      patience = grace
+    }
+    const stop = () => {
+      timer = setTimeout(() => cut.abort(), patience)
+    }
+    this.signal.aborted ? stop() : this.signal.addEventListener('abort', stop)
     try {
-      await connection.query('begin')
-      const result = await work(connection)
-      await connection.query('commit')
-      failed = false
-      return result
+      return await transaction.run((tx) => work(tx, spare), cut.signal)
     } catch (error) {
-      if (error instanceof Outage) {
+      if (error instanceof PartialCommit) {
+        this.fail(error)
+      }
+      if (error instanceof Outage || !(transaction.lost || temporary.test(stateOf(error)))) {
         throw error
       }
-      const connected = await connection.query('rollback').catch(() => false)
-      throw connected && !temporary.test(stateOf(error)) ? error : new Outage(error)
+      throw this.signal.aborted ? interrupted : new Outage(error)
     } finally {
-      connection.release(failed) // after a failure, destroy the connection, which rolls back
+      this.signal.removeEventListener('abort', stop)
+      clearTimeout(timer)
     }
   }
 
@@ -182,6 +207,10 @@ export class Projection<T> {
     for (let locked: number[] = []; ; ) {
       const { rows, warning, mismatch, discard, lock } = await this.persist(locked, async (tx) => {
         const held = await this.offsets.lock(tx, locked)
+        const log = firsts.size > 0 ? [...firsts.values()][0]?.log : await this.logOfBroker()
+        if (log) {
+          await this.offsets.bind(tx, log)
+        }
         const result = await this.ask(held, firsts)
         for (const row of result.store ?? []) {
           held.rows.set(row.partition, row)
@@ -199,6 +228,19 @@ export class Projection<T> {
         return discard ? undefined : rows
       }
       locked = lock
+    }
+  }
+
+  /** Resolves to the ID of the broker's log, unless the broker is too old to have one. */
+  private async logOfBroker(): Promise<string | undefined> {
+    try {
+      const signal = AbortSignal.any([this.signal, AbortSignal.timeout(alignTimeout)])
+      return (await this.client.call('get', '/v1/log/identity', {}, { signal })).id
+    } catch (error) {
+      if (error instanceof LeatError && error.status === 404) {
+        return undefined
+      }
+      throw this.signal.aborted ? interrupted : new Outage(error, 'the broker to check the stored offsets')
     }
   }
 
@@ -231,9 +273,10 @@ export class Projection<T> {
     const firsts: Firsts = new Map([...batch].reverse().map((message) => [partitionOf(message), message]))
     const partitions = [...firsts.keys()]
     for (let applied: Rows | undefined; !applied; ) {
-      applied = await this.persist(partitions, async (tx) => {
+      applied = await this.persist(partitions, async (tx, spare) => {
         const held = await this.offsets.lock(tx, partitions)
         const follows = [...firsts].every(([n, message]) => this.bases.get(n) === basisOf(message, held.rows))
+        spare()
         return follows ? this.apply(tx, batch, held) : undefined
       })
       const rows = applied ?? (await this.align(firsts).catch((error) => Promise.reject(this.fail(error))))
@@ -248,7 +291,7 @@ export class Projection<T> {
   }
 
   /** Calls the handler for the messages that are new to the read model, and stores their offsets. */
-  private async apply(tx: Connection, batch: StreamMessage<T>[], held: Held): Promise<Rows> {
+  private async apply(tx: Database, batch: StreamMessage<T>[], held: Held): Promise<Rows> {
     let passed = 0
     for (const message of batch) {
       const { offset, messageId } = message
@@ -257,9 +300,6 @@ export class Projection<T> {
       if (!stored || offset > stored.offset) {
         await this.handler(tx, message)
         held.rows.set(partition, { partition, offset, messageId })
-        if (!inTransaction(tx)) {
-          await this.offsets.save(tx, held) // the handler ended the transaction; saving the offsets fails unless it committed
-        }
       } else if (messageId <= stored.messageId) {
         passed++ // already applied: neither the offset nor the id is newer
       } else {
@@ -276,11 +316,6 @@ export class Projection<T> {
 }
 
 const interrupted = Symbol('The runner ended while it waited.')
-
-/** Older versions of node-postgres do not tell, which costs a statement for each message. */
-function inTransaction(tx: Connection & { getTransactionStatus?(): unknown }): boolean {
-  return tx.getTransactionStatus?.() === 'T'
-}
 
 /** Returns the SQLSTATE of an error of node-postgres, which may be the cause of this one. */
 function stateOf(error: unknown, depth = 10): string {

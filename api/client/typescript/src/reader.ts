@@ -1,7 +1,7 @@
 import { LeatError, refusal } from './error.js'
 import { parseMessages } from './json.js'
 import { pauses, sleep } from './pauses.js'
-import type { Address, Transport } from './transport.js'
+import { type Address, stamped, type Transport } from './transport.js'
 import type { Schemas } from './types.js'
 
 const handshakeWithin = 10_000
@@ -20,6 +20,8 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   private asked = false
   private ending = false
   private readonly closed = new AbortController()
+  /** The ID of the log at the latest connection. */
+  protected log?: string
   private send?: (frame: object) => void
 
   constructor(
@@ -45,6 +47,9 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   protected abstract lose(error: LeatError): void
   /** Returns the next frame that reports what was handled, and whether the broker responds to it. */
   protected abstract report(): { frame: object; responded: boolean } | undefined
+
+  /** Handles a connection to another log than before, in which earlier receipts mean something else. */
+  protected changeLog(): void {}
 
   /** Changes the query after a refusal, and returns whether this may help. */
   protected adapt(_: LeatError): boolean {
@@ -158,8 +163,13 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       throw refusal(frame.problem, { retryable: reconnect(frame.close as number) })
     }
     if (this.send) {
-      this.hear(frame as Frame | ErrorFrame)
+      this.hear(stamped(frame, this.log, true) as Frame | ErrorFrame)
     } else if (frame.type === this.first) {
+      const { log } = frame as { log?: string }
+      if (log && this.log && log !== this.log) {
+        this.changeLog()
+      }
+      this.log = log
       this.send = (report) => socket.send(JSON.stringify(report))
       this.client.recordsCauses = 'causes' in frame && frame.causes === true
       this.begin(frame as First)

@@ -182,7 +182,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     const { point, from, key, partitions, epoch } = this.options
     // On reconnect, resume after the last received message. A replication point overrides that offset, which then only
     // lets the broker detect messages lost in a database restore.
-    const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader } : { epoch, from }
+    const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader, log: this.log } : { epoch, from }
     return { point, key, partitions, member: this.member, window, handover: this.handover || undefined, ...place }
   }
 

@@ -5,12 +5,12 @@ import { readFile } from 'node:fs/promises'
 import { Client, type PublishOptions } from './client.js'
 import type { Delivery } from './consumer.js'
 import { LeatError } from './error.js'
-import type { Database } from './inbox.js'
 import { parseMessages, stringify } from './json.js'
 import { type ContentOptions, encode, type Received, received } from './payload.js'
 import type { ProjectOptions } from './projection.js'
 import { borrow, type Loan } from './sandbox.js'
 import type { StreamMessage } from './subscription.js'
+import type { Database } from './transaction.js'
 import type { Schemas } from './types.js'
 
 /** Runs a function after a test: the context of node:test, or that of Vitest. */

@@ -83,10 +83,9 @@ export class Transport {
     if (!response.ok) {
       throw refused(response, text)
     }
-    if (messages) {
-      return parseMessages(text)
-    }
-    return response.headers.get('Content-Type')?.startsWith('application/json') ? JSON.parse(text) : (text as T)
+    const json = response.headers.get('Content-Type')?.startsWith('application/json')
+    const result = messages ? parseMessages(text) : json ? JSON.parse(text) : text
+    return stamped(result, response.headers.get('Leat-Log') ?? undefined, messages)
   }
 
   /** @internal Returns the address of a new WebSocket. Browsers cannot set headers for it, so it has a ticket. */
@@ -136,4 +135,14 @@ export class Transport {
 export interface Address {
   path?: Record<string, unknown>
   query?: Record<string, unknown>
+}
+
+/** Gives each delivery of a response or frame its log, which the broker says only once. With all, stream messages get it too. */
+export function stamped<T>(result: T, log?: string, all = false): T {
+  const { deliveries, messages } = (result ?? {}) as { deliveries?: unknown; messages?: unknown }
+  const list = deliveries ?? (all && messages)
+  for (const message of log && Array.isArray(list) ? list : []) {
+    message.log = log
+  }
+  return result
 }

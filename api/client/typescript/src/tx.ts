@@ -1,21 +1,32 @@
 // Publishing and cancelling inside a database transaction of the application.
 
 import type { PublishOptions } from './client.js'
-import type { Database } from './inbox.js'
 import { stringify } from './json.js'
 import { encode, toBase64 } from './payload.js'
+import { type Database, expect, isPool } from './transaction.js'
 
-// The id comes as text, because the application may have changed how the driver parses a bigint.
+// The id comes as text, because the application may have changed how the driver parses a bigint. leat.publish takes the client's
+// name from a setting, which older brokers ignore.
 const statement = `select leat.publish($1::text, decode($2::text, 'base64'), $3::text, $4::text::jsonb, $5::text, $6::smallint,
   coalesce($7::timestamptz, clock_timestamp() + $8::interval),
   coalesce($9::timestamptz, clock_timestamp() + nullif($10::interval, '0')),
-  $11::text, $12::bigint[])::text as id`
+  $11::text, $12::bigint[])::text as id
+  from set_config('leat.client', $13::text, true)`
 
 /** Stores the same message as publish would, and returns its id. */
-export async function publishTx(tx: Database, channel: string, payload: unknown, options: PublishOptions): Promise<number> {
+export async function publishTx(
+  tx: Database,
+  channel: string,
+  payload: unknown,
+  options: PublishOptions,
+  name = '',
+): Promise<number> {
   const { routingKey } = options as { routingKey?: string }
   const { key = routingKey, priority = 0, delay, deliverAt, ttl, expiresAt, dedupId, causedBy } = options
   refusePool(tx)
+  expect('channel', channel, 'string')
+  refuseObject('key', key)
+  refuseObject('dedupId', dedupId)
   if ((delay && deliverAt) || (ttl && expiresAt)) {
     throw new TypeError('Give either delay or deliverAt, and either ttl or expiresAt.')
   }
@@ -36,6 +47,7 @@ export async function publishTx(tx: Database, channel: string, payload: unknown,
     interval('ttl', ttl),
     dedupId || null,
     causedBy,
+    name,
   ])
   return Number(rows[0]?.id)
 }
@@ -43,13 +55,22 @@ export async function publishTx(tx: Database, channel: string, payload: unknown,
 /** Cancels the waiting messages of a key, and returns their number. */
 export async function cancelTx(tx: Database, queue: string, key: string): Promise<number> {
   refusePool(tx)
+  expect('queue', queue, 'string')
+  refuseObject('key', key)
   const { rows } = await tx.query('select leat.cancel($1::text, $2::text)::text as cancelled', [queue, key])
   return Number(rows[0]?.cancelled)
 }
 
 function refusePool(tx: Database): void {
-  if ('totalCount' in tx) {
+  if (isPool(tx)) {
     throw new TypeError('A pool would work outside your transaction: pass the client that has begun it.')
+  }
+}
+
+/** The driver would turn an object into JSON, and so into a key that nothing else has. */
+function refuseObject(name: string, value: unknown): void {
+  if (value === Object(value) || Number.isNaN(value)) {
+    throw new TypeError(`${name} must be a string.`)
   }
 }
 

@@ -1,4 +1,4 @@
-import { type CauseOptions, causesOf } from './causes.js'
+import { type CauseOptions, causesOf, withLog } from './causes.js'
 import { milliseconds } from './duration.js'
 import { LeatError } from './error.js'
 import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
@@ -99,7 +99,7 @@ export class EventStore extends Transport {
       payloads.map(async (given) => {
         const { payload, options: own } = given instanceof EventData ? given : new EventData(given)
         const headers = (options.headers || own.headers) && { ...options.headers, ...own.headers }
-        return encode(payload, { contentType: own.contentType || options.contentType, headers })
+        return encode(payload, { contentType: own.contentType || options.contentType, headers: withLog(causedBy, headers) })
       }),
     )
     const messages = contents.map((content, n) => ({
@@ -226,9 +226,12 @@ export class EventStore extends Transport {
   /** Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent. */
   transact(transaction: Schemas['Transaction']): Promise<Schemas['TransactionResult']> {
     const causedBy = transaction.noAutoCause ? undefined : causesOf(this)
-    const publish = transaction.publish?.map((part) =>
-      causedBy ? { ...part, messages: part.messages?.map((m) => ({ ...m, causedBy: m.causedBy ?? causedBy })) } : part,
-    )
+    const caused = (m: Schemas['Message']) => ({
+      ...m,
+      causedBy: m.causedBy ?? causedBy,
+      headers: withLog(m.causedBy ?? causedBy, m.headers as object | undefined),
+    })
+    const publish = transaction.publish?.map((part) => (causedBy ? { ...part, messages: part.messages?.map(caused) } : part))
     return this.call('post', '/v1/transactions', { body: { ...transaction, publish } })
   }
 
@@ -240,11 +243,11 @@ export class EventStore extends Transport {
   async commit(
     stream: string,
     point: string,
-    message: { offset: number; epoch: number; lease?: string; generation?: number; reader?: string },
+    message: { offset: number; epoch: number; lease?: string; generation?: number; reader?: string; log?: string },
   ): Promise<void> {
-    const { offset, epoch, lease, generation, reader } = message
+    const { offset, epoch, lease, generation, reader, log } = message
     try {
-      await this.advance(stream, point, { offset, epoch, lease, generation, reader })
+      await this.advance(stream, point, { offset, epoch, lease, generation, reader, log })
     } catch (error) {
       if (!(error instanceof LeatError && error.code === 'point_moved')) {
         throw error
@@ -262,7 +265,7 @@ export class EventStore extends Transport {
   async reportFailure(
     stream: string,
     point: string,
-    message: { offset: number; epoch: number; lease?: string; generation?: number; reader?: string },
+    message: { offset: number; epoch: number; lease?: string; generation?: number; reader?: string; log?: string },
     reason: string,
     signal?: AbortSignal,
   ): Promise<Schemas['PointOutcome']> {
@@ -285,10 +288,10 @@ export class EventStore extends Transport {
     report: { reason: string; reportId?: number },
     signal?: AbortSignal,
   ): Promise<Schemas['PointOutcome']> {
-    const { offset, epoch, lease, generation, reader } = message
+    const { offset, epoch, lease, generation, reader, log } = message
     if (offset > 0) {
       // Commit earlier messages first: a point accepts a failure only for its next message.
-      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }, signal)
+      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader, log }, signal)
     }
     try {
       const body = { offset, ...report, lease, generation, reader }
@@ -307,9 +310,15 @@ export class EventStore extends Transport {
   }
 
   /** @internal Commits, and resolves to false if the point is further already. */
-  async advance(stream: string, point: string, body: Schemas['PointCommit'], signal?: AbortSignal): Promise<boolean> {
+  async advance(
+    stream: string,
+    point: string,
+    { log, ...body }: Schemas['PointCommit'] & { log?: string },
+    signal?: AbortSignal,
+  ): Promise<boolean> {
     try {
-      await this.call('post', '/v1/streams/{name}/points/{point}/commit', { path: { name: stream, point }, body }, { signal })
+      const sending = { body: stringify(body), signal, ...(log && { headers: { 'Leat-Log': log } }) } // another log refuses it
+      await this.send('post', '/v1/streams/{name}/points/{point}/commit', { path: { name: stream, point } }, sending)
       return true
     } catch (error) {
       if (error instanceof LeatError && error.code === 'commit_behind') {

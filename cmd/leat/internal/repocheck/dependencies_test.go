@@ -44,7 +44,7 @@ var homes = map[string][]string{
 	"github.com/nats-io/":                    {"replication/mirrors"},
 	"github.com/twmb/":                       {"replication/mirrors"},
 	"github.com/twmb/franz-go/pkg/kfake":     {},
-	"github.com/ThreeDotsLabs/":              {"projections", "api/pubsub"},
+	"github.com/ThreeDotsLabs/":              {"projections", "api/pubsub", "api/client/internal/driver"},
 	"github.com/DataDog/sketches-go":         {"projections", "queries", "cmd"},
 	"github.com/spf13/":                      {"cmd"},
 	"github.com/lmittmann/tint":              {"cmd"},

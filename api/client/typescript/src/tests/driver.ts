@@ -17,6 +17,7 @@ import {
 } from '../index.js'
 import { stringify } from '../json.js'
 import { callKey, type KeyCall } from './driver_sourcing.js'
+import type { Scenario } from './driver_transactions.js'
 
 interface Given {
   kind: 'text' | 'bytes' | 'integer' | 'json' | 'unsendable'
@@ -27,7 +28,7 @@ interface Given {
 }
 
 interface Job {
-  do: 'consume' | 'subscribe' | 'publish' | 'request' | 'ledger' | 'keys' | 'project' | 'replace' | 'triage'
+  do: 'consume' | 'subscribe' | 'publish' | 'request' | 'ledger' | 'keys' | 'project' | 'replace' | 'triage' | 'transactions'
   url: string
   database: string
   channel: string
@@ -41,6 +42,7 @@ interface Job {
   timeout: number
   messages: Given[]
   calls: KeyCall[]
+  scenarios: Scenario[]
 }
 
 const job: Job = JSON.parse(process.argv[2] ?? '')
@@ -108,6 +110,8 @@ async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Pr
     reply: () => client.reply(message, [payload]),
     cause: () => cause(id),
     commit: () => client.commit(channel, point, message as StreamMessage),
+    apply: async () => (await import('./driver_transactions.js')).apply(job, message as Delivery),
+    forward: async () => (await import('./driver_transactions.js')).forward(job),
     inbox: () => once(message as Delivery),
   }
   await orders[String(headers.do)]?.()
@@ -236,6 +240,7 @@ async function project(): Promise<void> {
     await handle(message)
   }
   await client.project(channel, point, apply, { pool, signal, partitions: job.partitions, maxBatch: job.batch })
+  say('returned', {})
   await pool.end()
 }
 
@@ -257,6 +262,7 @@ const jobs = {
   replace,
   triage,
   project,
+  transactions: async () => (await import('./driver_transactions.js')).run(job, client, say),
   consume,
   subscribe,
   ledger,

@@ -17,7 +17,8 @@ test('an inbox outlasts a connection that breaks in an effect or in the pool', a
   assert.equal(await inbox.once(pool, '7', () => {}), true)
   await kill()
   await until(() => pool.totalCount === 0)
-  const copy = { messageId: 7, originMessageId: 3, receipt: '9:7' }
+  await admin.query(`insert into public.broken_inbox values ('billing', '8')`) // as an older release recorded it
+  const copy = { messageId: 8, originMessageId: 3, receipt: '9:8' }
   assert.equal(await inbox.once(pool, copy, () => {}), false, 'recorded by the id of the copy')
 })
 
@@ -56,4 +57,34 @@ test('an inbox processes a message once in each channel', async (t) => {
     await (kind === 'queue' ? client.consume(name, handle, options) : client.subscribe(name, handle, options))
     assert.deepEqual(processed, [true, false], name)
   }
+})
+
+test('an inbox checks its arguments, and takes turns on a shared client', async (t) => {
+  const client = quiet()
+  const database = new pg.Client((await client.call('get', '/v1/status', {})).databaseUrl)
+  await database.connect()
+  t.after(() => database.end())
+  const inbox = new Inbox('orders', 'public.checked_inbox')
+  await inbox.create(database)
+  for (const key of [4711, undefined, null, '', { id: 1 }] as never[]) {
+    await assert.rejects(inbox.once(database, key, assert.fail as never), TypeError)
+    await assert.rejects(inbox.once(database, { messageId: 1 }, assert.fail as never, { key }), TypeError)
+  }
+  await assert.rejects(inbox.once(database, '1', undefined as never), TypeError)
+  await assert.rejects(inbox.prune(database, 7 as never), TypeError)
+
+  const outcomes = await Promise.all([
+    inbox.once(database, 'a', () => Promise.reject(new Error('no order 7'))).catch(() => 'failed'),
+    inbox.once(database, 'b', () => {}),
+    inbox.once(database, 'a', () => {}),
+  ])
+  assert.deepEqual(outcomes, ['failed', true, true])
+  await inbox.once(database, '17', () => {})
+  assert.equal(await inbox.prune(database, '0 seconds'), 3, 'it does not count the tag of 17')
+  assert.equal((await database.query('table public.checked_inbox')).rowCount, 0)
+
+  await client.declare('polled')
+  await client.publish('polled', 1)
+  const { deliveries } = await client.call('post', '/v1/queues/{name}/poll', { path: { name: 'polled' }, body: {} })
+  assert.equal((deliveries[0] as { log?: string }).log, (await client.call('get', '/v1/log/identity', {})).id)
 })

@@ -1,0 +1,240 @@
+"""What an effect can do to the transaction that it shares with a client. See test_contract.py.
+
+The job "transactions" runs each scenario in an inbox, with every driver and mode that its client accepts, and then in a
+projector. An effect writes two rows and publishes a message. Its first attempt has the scenario's steps in between.
+A step is a statement or an action of the driver, and "try" swallows its error.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from threading import Event, Thread
+from typing import Any
+from urllib.parse import urlsplit
+
+import psycopg
+import pytest
+from conftest import Broker
+from psycopg.conninfo import conninfo_to_dict
+from test_contract import CLIENTS, QUICK, Stage, eventually, together
+from test_projections import ReadModel
+
+import leat
+
+FIRST, SECOND = (f"insert into effects values ('ENTRY', '{part}')" for part in ("first", "second"))
+COMMITS, FAILS, UNKNOWN, PARTIAL = [True, False], ["error", True, False], ["error", False], ["partial", False]
+"""what the attempts at an inbox return"""
+SCENARIOS: dict[str, tuple[list[str], list[Any]]] = {
+    "succeeds": ([], COMMITS),
+    "fails": (["throw"], FAILS),
+    "commits": (["commit()"], COMMITS),
+    "commits unnoticed": (["commit -- unrecognized"], COMMITS),
+    "commits and fails": (["commit()", "throw"], FAILS),
+    "commits in SQL and fails": (["commit", "throw"], FAILS),
+    "rolls back": (["try rollback()"], FAILS),
+    "rolls back in SQL": (["rollback"], FAILS),
+    "rolls back and begins again": (["rollback and chain"], FAILS),
+    "rolls back to a savepoint": (["savepoint s", FIRST, "rollback to savepoint s"], COMMITS),
+    "swallows an error": (["try select 1 / 0"], FAILS),
+    "swallows an error and rolls back": (["try select 1 / 0", "try rollback()"], FAILS),
+    "closes its cursor": (["close the cursor"], COMMITS),
+    "closes its cursor and fails": (["close the cursor", "throw"], FAILS),
+    "closes its connection": (["close the connection"], FAILS),
+    "times out": (["time out"], FAILS),
+    "swallows a timeout": (["try time out"], FAILS),
+    "is cancelled": (["cancel"], FAILS),
+    "is refused at the commit": (["insert into effects values ('ENTRY', 'refuse')"], FAILS),
+    "is cut off before the commit": (["try select pg_terminate_backend(pg_backend_pid())"], FAILS),
+    "is cut off during the commit": (["insert into effects values ('ENTRY', 'die')"], FAILS),
+    "is cut off after the commit": (["select 'lose the response'"], UNKNOWN),
+    "commits unnoticed and fails": (["commit -- unrecognized", "throw"], PARTIAL),  # last: it ends a projector
+}
+DEFERRED = "commits and fails"
+"""needs a driver whose commit the client can defer, which psycopg 2 is not"""
+POINTS = ["p", "psycopg", "autocommit", "psycopg2", "psycopg2-autocommit"]
+TABLE = """grant leat_publisher to {0};
+    create table {0}.effects (entry text, part text);
+    alter table {0}.effects owner to {0};
+    create function {0}.fail() returns trigger language plpgsql as $$ begin
+        if new.part = 'die' then perform pg_terminate_backend(pg_backend_pid()), pg_sleep(10); end if;
+        raise exception 'refused';
+    end $$;
+    create constraint trigger fail after insert on {0}.effects initially deferred
+        for each row when (new.part in ('die', 'refuse')) execute function {0}.fail()"""
+
+
+class Proxy:
+    """Stands before PostgreSQL. It drops the response to a commit if a statement asks for that, and can go silent."""
+
+    def __init__(self, url: str) -> None:
+        given, self.listener = conninfo_to_dict(url), socket.create_server(("127.0.0.1", 0))
+        self.target = f"{given['host']}/.s.PGSQL.{given['port']}"
+        address = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        self.url = f"postgres://{given['user']}:{given['password']}@{address}/{given['dbname']}?sslmode=disable"
+        self.silent, self.swallowed = Event(), Event()
+        Thread(target=self.accept, daemon=True).start()
+
+    def accept(self) -> None:
+        while True:
+            client, armed = self.listener.accept()[0], Event()
+            server = socket.socket(socket.AF_UNIX)
+            server.connect(self.target)
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            for source, target in (client, server), (server, client):
+                Thread(target=self.relay, args=[source, target, armed], daemon=True).start()
+
+    def relay(self, source: socket.socket, target: socket.socket, armed: Event) -> None:
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                if b"lose the response" in data:
+                    armed.set()
+                if armed.is_set() and b"C\0\0\0\x0bCOMMIT\0" in data:
+                    break
+                self.swallowed.set() if self.silent.is_set() else target.sendall(data)
+        with suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
+
+
+def outcome(result: object) -> object:
+    return result if isinstance(result, bool) else "partial" if "a part of its changes" in str(result) else "error"
+
+
+def an_effect_happens_once_and_whole(s: Stage) -> None:
+    model = ReadModel(s)
+    model.sql(TABLE)
+    s.publish(*[""] * len(SCENARIOS))
+    for point in POINTS:
+        s.call("PUT", "streams/{name}/points/" + point, {"from": "earliest"})
+        s.call("PATCH", "streams/{name}/points/" + point, {"retry": QUICK})
+    whole = [FIRST, "publish", SECOND]
+    scenarios = [
+        {
+            "name": name,
+            "deferred": name == DEFERRED,
+            "attempts": [[*whole[:2], *steps, SECOND], *[whole] * (len(want) - 1)],
+        }
+        for name, (steps, want) in SCENARIOS.items()
+    ]
+    driver = s.start("transactions", url=s.broker.url, database=Proxy(model.url).url, scenarios=scenarios)
+    assert driver.process.wait(600) == 0
+
+    attempts, ends = dict(driver.said("inbox", "result")), dict(driver.said("projector", "result"))
+    wrong = {e: got for e, got in attempts.items() if [*map(outcome, got)] != SCENARIOS[e.partition("/")[2]][1]}
+    assert len(attempts) > len(SCENARIOS) and not wrong, json.dumps(wrong, indent=1)
+    assert {*map(outcome, ends.values())} == {"partial"}, ends
+    entries = [*attempts, *(f"{projector}/{name}" for projector in ends for name in SCENARIOS)]
+    expected = Counter(f"{entry} {part}" for entry in entries for part in ("first", "published", "second"))
+    expected.subtract(f"{entry} second" for entry in entries if SCENARIOS[entry.partition("/")[2]][1] is PARTIAL)
+    found = Counter(model.sql("select entry || ' ' || part from {0}.effects"))
+    waiting = s.api.call("GET", "/v1/queues/{name}/messages", name=s.channel + ".parked", limit=1000)["messages"]
+    found.update(f"{message['routingKey']} published" for message in waiting)
+    assert (found - expected, expected - found) == ({}, {})
+
+
+def a_projector_ends_if_waiting_cannot_help(s: Stage) -> None:
+    model = ReadModel(s)
+    given = conninfo_to_dict(model.url)
+    url = f"postgres://{model.role}:%s@127.0.0.1:{given['port']}/%s"  # only TCP asks for a password
+    for wrong, error in (url % ("wrong", given["dbname"]), "password"), (url % ("secret", "no"), "does not exist"):
+        runner = s.start("project", database=wrong)
+        assert runner.process.wait(60) != 0 and error in runner.err.read_text()
+
+
+def a_silent_database_does_not_delay_a_shutdown(s: Stage) -> None:
+    def stop() -> None:
+        """The pools of Go and TypeScript go on waiting when they are closed, so these drivers report before that."""
+        runner.process.terminate()
+        eventually(lambda: runner.process.poll() == 0 or runner.said("returned", "at"))
+        runner.process.kill()
+
+    model = ReadModel(s, maxAttempts=1)
+    proxy, ids = Proxy(model.url), s.publish("")
+    runner = s.start("project", database=proxy.url)
+    assert model.applied() == ids
+    proxy.silent.set()
+    s.publish("")
+    assert proxy.swallowed.wait(60)
+    stop()
+    proxy.swallowed.clear()
+    runner = s.start("project", database=proxy.url)
+    assert proxy.swallowed.wait(60)
+    stop()
+    assert s.point()["lag"] == 1 and "paused" not in s.point()
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        an_effect_happens_once_and_whole,
+        a_projector_ends_if_waiting_cannot_help,
+        a_silent_database_does_not_delay_a_shutdown,
+    ],
+)
+def test_transactions(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:
+    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
+
+
+def test_an_inbox_refuses_what_would_lose_an_effect(broker: Broker, name: str) -> None:
+    inbox = leat.Inbox(name, "public.leat_inbox")
+
+    def stop(_: object) -> None:
+        raise leat.Stop
+
+    with leat.Client(broker.url) as api, psycopg.connect(api.call("GET", "/v1/status")["databaseUrl"]) as db:
+        inbox.create(db)
+        wrong: Any
+        for wrong in 4711, None, "", {"id": 1}:
+            with pytest.raises(TypeError, match="needs a Message"):
+                inbox.once(db, wrong, print)
+        with pytest.raises(RuntimeError, match="another transaction"):
+            inbox.once(db, "outer", lambda _: inbox.once(db, "inner", print))
+        with pytest.raises(leat.Stop):  # its message is acked, so it has to commit
+            inbox.once(db, "outer", stop)
+        assert not inbox.once(db, "outer", print)
+
+
+def test_sqlalchemy_and_django_share_the_transaction(broker: Broker, name: str, tmp_path: Path) -> None:
+    """The recipes of docs/guides/clients.md."""
+    import django.db.transaction
+    import sqlalchemy
+    from django.conf import settings
+
+    def scenario(s: Stage) -> None:
+        model = ReadModel(s)
+        model.sql("grant leat_publisher to {0}")
+        inbox, url = leat.Inbox("billing"), urlsplit(model.url)
+
+        def check(n: int, raw: Any, execute: Callable[[str], object]) -> None:
+            def effect(cursor: Any) -> None:
+                execute(f"insert into applied values ({n})")
+                s.api.publish_tx(cursor, s.channel + ".parked", n)
+
+            inbox.create(raw)
+            with pytest.raises(SystemExit):
+                inbox.once(raw, str(n), lambda cursor: sys.exit(effect(cursor)))  # type: ignore[func-returns-value]
+            assert [inbox.once(raw, str(n), effect) for _ in range(2)] == [True, False]
+
+        for n, driver in enumerate(["psycopg", "psycopg2"]):
+            engine = sqlalchemy.create_engine(url._replace(scheme=f"postgresql+{driver}").geturl())
+            with engine.connect() as connection:
+                check(n, connection.connection.driver_connection, connection.exec_driver_sql)
+            engine.dispose()
+        given = conninfo_to_dict(model.url)
+        names = {
+            "NAME": given["dbname"],
+            **{name.upper(): given[name] for name in ("user", "password", "host", "port")},
+        }
+        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **names}})
+        django.setup()
+        atomic = django.db.transaction.atomic
+        atomic()(check)(2, django.db.connection, atomic()(django.db.connection.cursor().execute))
+        django.db.connection.close()
+        assert model.sql("select id from {0}.applied order by n") == [0, 1, 2] and len(model.parked()) == 3
+
+    Stage("python", broker, name, tmp_path).play(scenario)

@@ -1,0 +1,206 @@
+package apptx
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/api/internal/handled"
+	"leat/eventstore/domain"
+)
+
+// The kinds of Entry. An entry without a kind may be either, as those of release 1.4.0.
+const (
+	MessageID   = "id"
+	BusinessKey = "key"
+)
+
+// Entry is what an inbox records for a message.
+type Entry struct {
+	Kind string
+	// Keys have to be new, all of them. The message shares the first with its copies.
+	Keys []string
+	// Log is the log to which the keys belong if they are message IDs, or else "".
+	Log domain.LogID
+	// Message is zero for a business key that is independent of a message.
+	Message handled.Message
+}
+
+// Inbox is the rows of one consumer in an inbox's table.
+type Inbox struct {
+	table           string // quoted identifier
+	consumer, notes string // notes is the consumer name of the bookkeeping rows
+	readable        atomic.Bool
+	warning         sync.Once
+}
+
+// NewInbox returns the inbox of a consumer. The table defaults to leat_inbox.
+func NewInbox(consumer, table string) (*Inbox, error) {
+	if consumer == "" {
+		return nil, errors.New("new inbox: the consumer has no name")
+	}
+	return &Inbox{table: Quote(cmp.Or(table, "leat_inbox")), consumer: consumer, notes: "leat:" + consumer}, nil
+}
+
+// A table of this name in a later schema of the search path is another inbox.
+const missingSQL = `-- inbox.missing
+select to_regclass(case when strpos($1, '"."') = 0 then quote_ident(current_schema()) || '.' else '' end || $1) is null`
+
+// Create creates the table if it does not exist.
+func (b *Inbox) Create(ctx context.Context, db DB) error {
+	_, err := Run(ctx, db, func(tx pgx.Tx) error {
+		return CreateTable(ctx, tx, b.table, missingSQL, "leat_inbox", `consumer text not null, message text not null,
+			at timestamptz not null default clock_timestamp(), primary key (consumer, message)`)
+	})
+	return b.failed("create", err)
+}
+
+func (b *Inbox) failed(action string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s inbox %s: %w", action, b.table, err)
+}
+
+// Once commits an entry together with its effect, unless it was recorded before. It reports whether it did.
+func (b *Inbox) Once(ctx context.Context, db DB, e Entry, effect func(pgx.Tx) error) (first bool, err error) {
+	var stop error
+	_, err = Run(ctx, db, func(tx pgx.Tx) (err error) {
+		if first, err = b.Enter(ctx, tx, e); err != nil || !first {
+			return err
+		}
+		if err = effect(tx); handled.Stops(err) { // the message counts as handled, so its effect has to commit
+			stop, err = err, nil
+		}
+		return err
+	})
+	if errors.Is(err, ErrPartialCommit) {
+		err = &client.NackError{Action: "deadLetter", Class: "PartialCommit", Err: err}
+	}
+	return first && err == nil, cmp.Or(err, stop)
+}
+
+// Enter records an entry, and reports whether it is new.
+func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
+	first, err = b.enter(ctx, tx, e)
+	return first && err == nil, b.failed("enter", err)
+}
+
+func (b *Inbox) enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
+	if err := b.checkReadable(ctx, tx); err != nil {
+		return false, err
+	}
+	prefix, err := b.prefix(ctx, tx, e)
+	if err != nil {
+		return false, err
+	}
+	if mark := api.RecallOf(e.Message.Headers); mark != "" {
+		if first, err = b.add(ctx, tx, e.Kind, prefix+e.Keys[0]+"#"+mark); err == nil {
+			_, err = b.add(ctx, tx, e.Kind, prefix+e.Keys[0])
+		}
+		return first, err
+	}
+	first, added := true, false
+	for _, key := range e.Keys {
+		if added, err = b.add(ctx, tx, e.Kind, prefix+key); err != nil {
+			return false, err
+		}
+		first = first && added
+	}
+	if !first && e.Message.ID != e.Message.Origin && (added || len(e.Keys) == 1) {
+		slog.WarnContext(ctx, "the inbox skipped a copy of a processed message; to process it, republish it with --again",
+			"consumer", b.consumer, "message", e.Message.ID)
+	}
+	return first, nil
+}
+
+func (b *Inbox) checkReadable(ctx context.Context, tx pgx.Tx) error {
+	if b.readable.Load() {
+		return nil
+	}
+	var readable bool
+	err := tx.QueryRow(ctx, `-- inbox.readable
+		select has_table_privilege($1::text, 'select')`, b.table).Scan(&readable)
+	if readable {
+		b.readable.Store(true)
+	} else if err == nil {
+		b.warning.Do(func() {
+			slog.WarnContext(ctx, "without SELECT on its table, the inbox cannot tell logs apart", "table", b.table)
+		})
+	}
+	return err
+}
+
+// prefix returns what precedes the message IDs of a log. The first log that the consumer meets has no prefix.
+func (b *Inbox) prefix(ctx context.Context, tx pgx.Tx, e Entry) (string, error) {
+	if e.Log == "" || !b.readable.Load() {
+		return "", nil
+	}
+	log, rows := "log:"+string(e.Log), 0
+	count := func() error {
+		return tx.QueryRow(ctx, `-- inbox.home
+			select count(*) from `+b.table+` where consumer = $1 and message in ('adopted', $2)`, b.notes, log).Scan(&rows)
+	}
+	err := count()
+	if err == nil && rows == 0 {
+		if _, err = tx.Exec(ctx, `-- inbox.adopt
+			with claim as (
+				insert into `+b.table+` (consumer, message, at) values ($1, 'adopted', '9999-01-01') on conflict do nothing returning 1
+			)
+			insert into `+b.table+` (consumer, message, at) select $1, $2, '9999-01-01' from claim on conflict do nothing`, b.notes, log); err == nil {
+			err = count()
+		}
+	}
+	if rows == 2 {
+		return "", err
+	}
+	return string(e.Log) + ":", err
+}
+
+// add reports whether a key is new. A tag says whether a number is a message ID or a business key.
+func (b *Inbox) add(ctx context.Context, tx pgx.Tx, kind, key string) (added bool, err error) {
+	tag, other := "", MessageID
+	if kind != "" && key != "" && strings.Trim(key, "0123456789") == "" {
+		tag = kind + ":" + key
+	}
+	err = tx.QueryRow(ctx, `-- inbox.enter
+		with entry as (insert into `+b.table+` (consumer, message) values ($1, $2) on conflict do nothing returning 1),
+		tag as (insert into `+b.table+` (consumer, message) select $3::text, $4::text from entry where $4::text <> '' on conflict do nothing)
+		select exists (select from entry)`, b.consumer, key, b.notes, tag).Scan(&added)
+	if err != nil || added || tag == "" || !b.readable.Load() {
+		return added, err
+	}
+	if kind == MessageID {
+		other = BusinessKey
+	}
+	result, err := tx.Exec(ctx, `-- inbox.share
+		insert into `+b.table+` (consumer, message) select consumer, $2 from `+b.table+` where consumer = $1 and message = $3
+		on conflict do nothing`, b.notes, tag, other+":"+key)
+	return result.RowsAffected() == 1, err
+}
+
+// Execer is a pool, a connection or a transaction.
+type Execer interface {
+	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
+}
+
+// Prune forgets the entries that are older than age, and returns their number.
+func (b *Inbox) Prune(ctx context.Context, db Execer, age time.Duration) (int64, error) {
+	tag, err := db.Exec(ctx, `-- inbox.prune
+		with notes as (delete from `+b.table+` where consumer = $2 and at < clock_timestamp() - $3::interval)
+		delete from `+b.table+` where consumer = $1 and at < clock_timestamp() - $3::interval`, b.consumer, b.notes,
+		pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
+	return tag.RowsAffected(), b.failed("prune", err)
+}

@@ -1,0 +1,142 @@
+// Package apptx runs the transactions that a client shares with the application's code, in the application's database.
+// The inboxes and the projector use it. docs/internals/client-tables.md explains the rules and the tables.
+package apptx
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// DB is a pool, a connection, or a transaction in which Run makes a savepoint.
+type DB interface {
+	Begin(ctx context.Context) (pgx.Tx, error)
+}
+
+// ErrPartialCommit reports a failure that a retry cannot repair: it would skip the rest of the effect, or repeat its
+// beginning.
+var ErrPartialCommit = errors.New("the handler committed its transaction and then failed, so a part of its changes is stored")
+
+var errRolledBack = errors.New("the handler rolled back the transaction that it was given; use a savepoint instead")
+
+// Run commits everything that work does, or fails. With an error, lost reports that the connection has failed, and that
+// work is not to blame.
+func Run(ctx context.Context, db DB, work func(pgx.Tx) error) (lost bool, err error) {
+	tx, err := db.Begin(ctx)
+	if err != nil {
+		return true, err
+	}
+	returned := false
+	defer func() {
+		if !returned { // work has panicked
+			_ = tx.Rollback(ctx)
+		}
+	}()
+	shared := &sharedTx{Tx: tx}
+	err, returned = shared.run(ctx, work), true
+	outer, nested := db.(pgx.Tx)
+	if err == nil && nested && shared.reopened {
+		return false, nil // the savepoint is gone, and the caller commits the rest
+	}
+	if err == nil {
+		err = tx.Commit(ctx)
+		pgErr, refused := errors.AsType[*pgconn.PgError](err)
+		return err != nil && (!refused || pgErr.SeverityUnlocalized == "FATAL"), err
+	}
+	if shared.reopened && shared.committed(ctx) {
+		err = fmt.Errorf("%w: %w", ErrPartialCommit, err)
+	}
+	if tx.Rollback(ctx) == nil {
+		return false, err
+	}
+	if nested { // pgx closes the connection by itself, except after a savepoint
+		_ = outer.Conn().Close(ctx)
+	}
+	timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil // the handler's own timeout also closes the connection
+	return !timedOut, err
+}
+
+// sharedTx keeps the application from ending a transaction. It defers a commit, and turns a rollback into a failure.
+type sharedTx struct {
+	pgx.Tx
+
+	id       int64
+	deferred bool // the application has asked for a commit
+	reopened bool // a statement has ended the transaction, and another has begun
+	err      error
+}
+
+func (t *sharedTx) run(ctx context.Context, work func(pgx.Tx) error) error {
+	if err := t.QueryRow(ctx, `-- apptx.id
+		select txid_current()`).Scan(&t.id); err != nil {
+		return err
+	}
+	if err := cmp.Or(work(t), t.err); err != nil {
+		return err
+	}
+	// This also fails if the application has swallowed the error of a statement.
+	var intact bool
+	if err := t.QueryRow(ctx, `-- apptx.intact
+		select txid_current() = $1 or txid_status($1) = 'committed'`, t.id).Scan(&intact); err != nil || intact {
+		return err
+	}
+	return errRolledBack
+}
+
+// committed rolls back, and reports whether the application had committed the first transaction.
+func (t *sharedTx) committed(ctx context.Context) (committed bool) {
+	_, _ = t.Tx.Exec(ctx, "rollback")
+	_ = t.QueryRow(ctx, `-- apptx.committed
+		select txid_status($1) = 'committed'`, t.id).Scan(&committed)
+	return committed
+}
+
+var commitStatement = regexp.MustCompile(`(?i)^\s*(commit|end)(\s+(work|transaction))?[\s;]*$`)
+
+// Exec begins a new transaction if the statement has ended this one, so that later statements can be rolled back.
+func (t *sharedTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	if commitStatement.MatchString(sql) {
+		return pgconn.NewCommandTag("COMMIT"), t.Commit(ctx)
+	}
+	tag, err := t.Tx.Exec(ctx, sql, args...)
+	if !errors.Is(err, pgx.ErrTxClosed) && t.Conn().PgConn().TxStatus() == 'I' {
+		_, failure := t.Tx.Exec(context.WithoutCancel(ctx), "begin")
+		t.reopened, t.err = true, cmp.Or(t.err, failure)
+	}
+	return tag, err
+}
+
+func (t *sharedTx) Commit(context.Context) error {
+	t.deferred = true
+	return t.err
+}
+
+func (t *sharedTx) Rollback(context.Context) error {
+	if t.deferred { // the usual "defer tx.Rollback(ctx)"
+		t.deferred = false
+		return pgx.ErrTxClosed
+	}
+	t.err = errRolledBack
+	return t.err
+}
+
+// Quote returns the name of a table, which may have a schema, for a statement.
+func Quote(table string) string { return pgx.Identifier(strings.Split(table, ".")).Sanitize() }
+
+// CreateTable creates a table if the query missing says so. Otherwise the role needs no right to create tables.
+func CreateTable(ctx context.Context, tx pgx.Tx, table, missing, lock, columns string) error {
+	var create bool
+	if err := tx.QueryRow(ctx, missing, table).Scan(&create); err != nil || !create {
+		return err
+	}
+	// Take a lock, because "create table if not exists" can fail when workers run it concurrently.
+	_, err := tx.Exec(ctx, `-- apptx.create
+		select pg_advisory_xact_lock(hashtext('`+lock+`')); create table if not exists `+table+` (`+columns+`)`)
+	return err
+}

@@ -1,0 +1,69 @@
+// Package handled carries the messages of a running handler in its context. Calls that take only a message ID, such as
+// those of the inbox, find the ID's log there.
+package handled
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+
+	"leat/api"
+	"leat/eventstore/domain"
+)
+
+// Message identifies a message that a handler has received.
+type Message struct {
+	Log        domain.LogID // "" if the broker is too old to have a log ID
+	ID, Origin domain.MessageID
+	Headers    json.RawMessage
+}
+
+// Stops reports whether a handler's error asks for a stop, with no failure joined to it. Package client, which has the
+// rules for wrapped errors, sets it.
+var Stops func(error) bool
+
+type key struct{}
+
+// With returns the context for the handler of a batch.
+func With[T any](ctx context.Context, batch []T, identify func(*T) Message) context.Context {
+	messages := make([]Message, len(batch))
+	for i := range batch {
+		messages[i] = identify(&batch[i])
+	}
+	return context.WithValue(ctx, key{}, messages)
+}
+
+// In returns the messages of the handler that got ctx, or nil outside a handler.
+func In(ctx context.Context) []Message {
+	messages, _ := ctx.Value(key{}).([]Message)
+	return messages
+}
+
+// LogOf returns the log of some causes if one of them is a handled message, or else "".
+func LogOf(ctx context.Context, causes []domain.MessageID) domain.LogID {
+	for _, m := range In(ctx) {
+		if slices.Contains(causes, m.ID) {
+			return m.Log
+		}
+	}
+	return ""
+}
+
+// Cause gives a message without causes the default ones. If their log is known, it names that in a header, so that
+// another log does not look them up.
+func Cause(ctx context.Context, m *api.Message, defaults []domain.MessageID) {
+	if m.CausedBy == nil {
+		m.CausedBy = defaults
+	}
+	log := LogOf(ctx, m.CausedBy)
+	var headers map[string]json.RawMessage
+	if log == "" || len(m.Headers) > 0 && json.Unmarshal(m.Headers, &headers) != nil || headers[api.CauseLogHeader] != nil {
+		return
+	}
+	rest := []byte("}")
+	if len(headers) > 0 { // keep their text, which encoding the map again would change
+		rest = append([]byte(","), m.Headers[bytes.IndexByte(m.Headers, '{')+1:]...)
+	}
+	m.Headers = append([]byte(`{"`+api.CauseLogHeader+`":"`+string(log)+`"`), rest...)
+}
