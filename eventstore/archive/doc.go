@@ -21,13 +21,12 @@
 // files, and continues after the last listed one (TestArchiveGoesOn). An archive may have files of both formats. Memory
 // holds one row group and one event, however large the archive is.
 //
-// Package internal/storage hides whether the files are in a directory or in a bucket. In a bucket, the lock is a lease,
-// which a frozen writer may outlive. So a run first changes the manifest (claim), which makes the conditional writes of all
-// earlier runs fail, and only then removes their leftovers. Its own files have names that no other run uses (TestBucket).
+// In a bucket, the lock is a lease, which a frozen writer may outlive. So a run first changes the manifest, which makes the
+// conditional writes of earlier runs fail, and only then removes their leftovers. No two runs use one file name (TestBucket).
 //
 // A Follower repeats runs within a broker, and keeps its progress in leat.archiver, for which retention waits. Retention
 // also waits until the Follower has read the files of the events that it is about to drop (follower_check.go). A damaged file is
-// copied from the log again (repair.go), and an unlisted one is deleted only if its events are elsewhere (sweep.go).
+// copied from the log again, and an unlisted one is deleted only if its events are elsewhere.
 //
 // # Ownership
 //
@@ -40,8 +39,7 @@
 //	summaries in the manifest ─▶ index of a file ─▶ chunk (ranged read, checksum) ─▶ block of events
 //
 // A Reader finds the events of a message for package queries and for proofs. An index only narrows the search, so a reader
-// that lacks a valid one makes it from the file (TestIndex). See index.go, index_keys.go, index_filter.go, chunks.go, reader.go,
-// snapshot.go and lookup.go.
+// that lacks a valid one makes it from the file (TestIndex).
 //
 // # Erasure
 //
@@ -81,15 +79,21 @@
 // archive waits only a second for each file that it has, so that an operator sees at once whether it works. The background
 // check reads all files once in 720 intervals, at no more than 1 MiB/s.
 //
-//   - While an erasure is pending, the table leat.archive_erasures holds its selector. Messages that only the archive has
-//     stay readable until the broker has found them there.
-//   - Interrupting an erasure does not withdraw it: the broker may still complete it.
-//   - Pending erasures share the rewrite of a file. New events wait for their turn meanwhile.
-//   - An erasure stays pending while a damaged file may hold something of it. Other erasures and archiving go on. If the log
-//     has already recorded some of its messages, retention waits too, and requests for archived messages that are erased
-//     later fail with busy.
+// While an erasure is pending, leat.archive_erasures holds its selector, so interrupting it does not withdraw it. Pending
+// erasures share the rewrite of a file, and new events wait meanwhile. If a damaged file keeps the archive from applying what
+// the log has erased, retention waits, and requests for the erased messages fail with busy.
 //
-// Reading order: manifest.go, manifest_parts.go, write.go, read.go, lock.go, follower.go, follower_erase.go, format.go, ndjson.go,
-// parquet.go, parquet_file.go, parquet_footer.go, tree.go, erase.go, erase_closed.go, redact.go, find.go, verify.go; then restore.go,
-// restore_survey.go, load.go, copy.go, restore_verify.go, restore_cut.go, restore_finish.go.
+// # Reading order
+//
+// Begin with archive.go, and follow it into the packages under internal. Each of them imports only those above or beside it:
+//
+//	storage, eventdata   a directory or a bucket; facts from the data of events
+//	codec, index         the two formats of a file; what lets a lookup skip it
+//	layout               the manifest, a file with its tree and index, and their damage
+//	lookup, writer       finding events; appending, repairing and sweeping files
+//	erase                the plan of an erasure, and the rewriting of files
+//	logrows, verify      events as rows of the log; checking an archive offline
+//	restore              filling a database, with a gap for each damaged file
+//
+// Then read owner.go, reader.go, eraser.go, follower.go and follower_check.go, which put these together.
 package archive

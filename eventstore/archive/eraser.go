@@ -3,25 +3,18 @@ package archive
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"os"
+	"encoding/json"
+	"maps"
 	"slices"
+	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/archive/internal/erase"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
-	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
-
-// ErasingLog is the access to a broker's log that an Eraser needs.
-type ErasingLog interface {
-	ReceiptSource
-	ErasingSource
-	// Published visits at least the message.published events at the given ascending positions, including those that
-	// retention has kept. It returns the position from which the log is complete.
-	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
-}
 
 // Eraser carries an erasure into an archive from outside of a broker, with the code that a Follower uses within one:
 //
@@ -31,7 +24,7 @@ type ErasingLog interface {
 type Eraser struct {
 	log      ErasingLog
 	location string
-	session  *session
+	session  *erase.Session
 	guard    guard
 }
 
@@ -41,73 +34,38 @@ func NewEraser(ctx context.Context, log ErasingLog, location string) (*Eraser, e
 	if err != nil {
 		return nil, err
 	}
-	e := &Eraser{log: log, location: location, session: newSession(log, dir), guard: guard{from: log, erasing: true}}
-	if err := e.session.reader.Pin(ctx); err != nil {
+	e := &Eraser{log: log, location: location, session: erase.NewSession(log, dir), guard: guard{from: log, erasing: true}}
+	if err := e.session.Reader.Pin(ctx); err != nil {
 		return nil, err
 	}
 	return e, nil
 }
 
 // Close deletes the downloaded files.
-func (e *Eraser) Close() { e.session.close() }
+func (e *Eraser) Close() { e.session.Close() }
 
 // Check verifies that the archive is writable and belongs to this database, without changing it. It reports whether the
 // archive is closed, meaning that the log can no longer append to it: retention has dropped events that were not yet
 // archived, or the log was restored to an earlier point.
 func (e *Eraser) Check(ctx context.Context) (closed bool, err error) {
-	return e.session.check(ctx, &e.guard)
-}
-
-func (w *session) check(ctx context.Context, g *guard) (closed bool, err error) {
-	if _, err := g.admit(ctx, w.dir.Store, &w.reader.manifest); err != nil {
-		return false, err
-	}
-	unlock, err := w.dir.Lock()
-	if err != nil {
-		return false, err
-	}
-	defer func() { err = errors.Join(err, unlock()) }()
-	const probe = manifestName + ".probe.tmp"
-	if err := cmp.Or(w.dir.Write(probe, func(*os.File) error { return nil }), w.dir.Remove(probe)); err != nil {
-		return false, fmt.Errorf("write to the archive: %w", err)
-	}
-	return g.closed, nil
+	return e.guard.probe(ctx, e.session.Dir.Store, e.session.Reader.Current())
 }
 
 // Plan finds an erasure's messages and their state in the log, and notes which of their files are damaged. If list is true,
 // it includes the messages that they caused, even if the selection does not erase those.
 func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*ErasurePlan, error) {
-	plan, err := e.session.reader.planErasure(ctx, selection, list)
-	if err != nil {
-		return nil, err
-	}
-	skipping, skipped := SkipDamaged(ctx)
-	if err := e.session.reader.Read(skipping, func(s *Snapshot) error { return e.session.verify(s, positionsOf(plan.erased())) }); err != nil {
-		return nil, err
-	}
-	plan.Damaged = joinDamage([]error{plan.Damaged, skipped()})
-	return plan, plan.matchLog(ctx, e.log)
+	return e.session.Plan(ctx, e.log, selection, list)
 }
 
 // Apply erases the plan's messages in the archive. Call it after erasing in the log. end is the log's last position
 // when that erasure began; later messages stay.
 func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
-	w, others := e.session, false
-	err = e.guard.edit(ctx, e.location, func(dir storage.Store, m *Manifest) error {
-		if w.m, w.dir.Store = m, dir; e.guard.closed {
-			if left, err = w.eraseClosed(ctx, e.log, plan.erased(), &plan.selection); err != nil {
-				return err
-			}
-			left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.vacant(id) })
-			if m.last() >= plan.match.dropped { // after a restore, the log has other messages at the same offsets
-				left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
-			}
-			return cmp.Or(left.erase(ctx, e.log, "", reason), plan.Damaged)
-		}
-		r := &request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
-		done, err := w.carryOut(ctx, e.log, []*request{r})
-		if left, others = r.left, err != nil; len(done) > 0 { // this erasure is done; ignore failures of earlier ones, which "leat archive" reports
-			return nil
+	var others bool
+	err = e.guard.edit(ctx, e.location, func(dir storage.Store, m *layout.Manifest) (err error) {
+		if e.session.Manifest, e.session.Dir.Store = m, dir; e.guard.closed {
+			left, err = e.session.ApplyClosed(ctx, e.log, plan, reason)
+		} else {
+			left, others, err = e.session.ApplyPlan(ctx, e.log, plan, end, reason)
 		}
 		return err
 	})
@@ -119,16 +77,16 @@ func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Po
 
 // Unerased returns how many of a plan's messages are still unerased in the archive.
 func (e *Eraser) Unerased(ctx context.Context, plan *ErasurePlan) (n int, err error) {
-	if err := e.session.reader.Pin(ctx); err != nil {
+	if err := e.session.Reader.Pin(ctx); err != nil {
 		return 0, err
 	}
-	err = e.session.reader.Read(ctx, func(s *Snapshot) error {
+	err = e.session.Reader.Read(ctx, func(s *Snapshot) error {
 		n = 0
-		for _, id := range plan.erased() {
+		for _, id := range erase.Targets(plan) {
 			switch event, err := s.Event(eventstore.Position(id)); {
 			case err != nil:
 				return err
-			case event != nil && !isErased(event):
+			case event != nil && !eventdata.IsErased(event):
 				n++
 			}
 		}
@@ -137,54 +95,139 @@ func (e *Eraser) Unerased(ctx context.Context, plan *ErasurePlan) (n int, err er
 	return n, err
 }
 
-func positionsOf(ids []eventstore.MessageID) []eventstore.Position {
-	positions := make([]eventstore.Position, len(ids))
-	for i, id := range ids {
-		positions[i] = eventstore.Position(id)
+// ReadErased returns what an archive records as erased. A database restored from an earlier backup may still contain
+// that data. With ArchiveDamaged, the result is that of the intact files.
+func ReadErased(dir string) (Erased, error) {
+	all := erase.NewErased()
+	ctx, skipped := layout.SkipDamaged(context.Background())
+	r, err := NewReader(ctx, dir)
+	if err == nil {
+		err = r.Pin(ctx)
 	}
-	return positions
-}
-
-// logMatch tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
-// messages for new ones, which must not be erased.
-type logMatch struct {
-	dropped eventstore.Position      // retention has dropped events before this position; missing IDs there count as unused
-	skipped [][2]eventstore.Position // position ranges that restores have skipped
-}
-
-// vacant reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
-// another message.
-func (m *logMatch) vacant(id eventstore.MessageID) bool {
-	p := eventstore.Position(id)
-	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
-}
-
-// matchLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
-func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
-	lost, positions := map[eventstore.Position]*PlannedMessage{}, make([]eventstore.Position, len(plan.Messages))
-	for i := range plan.Messages {
-		positions[i] = eventstore.Position(plan.Messages[i].MessageID)
-		lost[positions[i]] = &plan.Messages[i]
+	if err == nil {
+		err = r.Read(ctx, func(s *Snapshot) error { return erase.Collect(all, s) })
 	}
-	var reused eventstore.Position
-	begin, err := log.Published(ctx, positions, func(e *wire.Event) {
-		if m := lost[e.Position]; m != nil && m.at.Equal(e.At) {
-			delete(lost, e.Position)
-		} else if m != nil {
-			reused = cmp.Or(reused, e.Position)
+	return all, cmp.Or(err, skipped())
+}
+
+// Revived is what an archive records as erased, and a log still has: its database was restored from an earlier backup, or
+// the erasure was that of another database. Only an operator can tell which.
+type Revived struct {
+	Messages  []eventstore.MessageID // with their payloads, or only with their routing keys
+	Intact    int64                  // how many of them have their payloads
+	Schedules []string
+}
+
+// publishedSource is the part of an ErasingLog that looks messages up.
+type publishedSource interface {
+	Source
+	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
+}
+
+// FindRevived compares the erasures of an archive with a log, and changes neither. Events have to match by their times
+// too, so the archive of an unrelated log yields nothing. With ArchiveDamaged, the result is that of the intact files.
+func FindRevived(ctx context.Context, log ErasingLog, dir string) (Revived, error) {
+	erased, damage := ReadErased(dir)
+	if damage != nil && !layout.IsDamage(damage) {
+		return Revived{}, damage
+	}
+	found, err := revivedIn(ctx, erased, log)
+	return found, cmp.Or(err, damage)
+}
+
+func revivedIn(ctx context.Context, all Erased, log publishedSource) (found Revived, err error) {
+	for e, err := range log.Events(ctx, eventstore.ScheduleDeclared, 0) {
+		var data struct{ Schedule string }
+		if err != nil {
+			return found, err
+		} else if e.At.Equal(all.Schedules[e.Position]) && !eventdata.IsBlank(&e) && json.Unmarshal(e.Data, &data) == nil {
+			found.Schedules = append(found.Schedules, data.Schedule)
+		}
+	}
+	found.Schedules = slices.Compact(slices.Sorted(slices.Values(found.Schedules)))
+	_, err = log.Published(ctx, erase.PositionsOf(slices.Sorted(maps.Keys(all.Messages))), func(e *wire.Event) {
+		id := eventstore.MessageID(e.Position)
+		if !e.At.Equal(all.Messages[id]) || eventdata.IsErased(e) && eventdata.OrZero(e.RoutingKey) == "" {
+			return
+		}
+		if found.Messages = append(found.Messages, id); !eventdata.IsErased(e) {
+			found.Intact++
 		}
 	})
+	return found, err
+}
+
+// Find returns the archived messages that match an erasure request, whether or not the log still has them. It returns
+// the origin in place of a copy, and includes partial copies in forks, corrections and the messages that they correct.
+// It skips messages that are already erased, and always includes those left by an interrupted EraseClosed.
+func Find(dir string, r Selection) ([]eventstore.MessageID, error) {
+	ctx := context.Background()
+	e, err := NewEraser(ctx, nil, dir)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	plan.match.dropped = min(begin, cmp.Or(reused, begin))
-	missing, err := readExtent(ctx, log)
+	defer e.Close()
+	plan, err := erase.Plan(ctx, e.session.Reader, r, false)
 	if err != nil {
+		return nil, err
+	}
+	return erase.Targets(plan), plan.Damaged
+}
+
+// PublishedAt returns the publish times for ascending message IDs. The times distinguish these messages from others
+// that reused their IDs after an undetected restore.
+func PublishedAt(dir string, ids []eventstore.MessageID) (map[eventstore.MessageID]time.Time, error) {
+	times := map[eventstore.MessageID]time.Time{}
+	if len(ids) == 0 {
+		return times, nil
+	}
+	err := Read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
+		id := eventstore.MessageID(e.Position)
+		if _, wanted := slices.BinarySearch(ids, id); wanted {
+			times[id] = e.At
+		}
+		return id < ids[len(ids)-1], nil
+	})
+	return times, err
+}
+
+// Erase applies the log's erasures to an archive, as Write does. In events that the log has dropped, it also erases
+// other data that matches the selection: occurrences of the routing key, and former schedules.
+func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
+	err = edit(ctx, from, dir, func(dir storage.Store, m *layout.Manifest) error {
+		left, err = erase.ApplySelection(ctx, m, from, dir, &r)
 		return err
+	})
+	return left, err
+}
+
+// CheckErasable verifies that the archive is writable, belongs to this log and has no damaged files. It reports whether
+// the archive is closed, meaning that the log can no longer append to it.
+func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, err error) {
+	store, m, damage, err := layout.OpenDamaged(ctx, dir)
+	if err == nil {
+		err = damage.Err()
 	}
-	plan.match.skipped = missing.undone
-	for _, m := range lost {
-		m.Lost, m.Foreign = true, m.Foreign || !plan.match.vacant(m.MessageID)
+	if err != nil {
+		return false, err
 	}
-	return nil
+	for i := range m.Files {
+		if damage, err := m.Files[i].Inspect(ctx, store); damage != nil || err != nil {
+			return false, cmp.Or(err, damage)
+		}
+	}
+	return (&guard{from: from, erasing: true}).probe(ctx, store, &m)
+}
+
+// EraseClosed erases messages, and other data that matches a selection, in an archive that the log no longer appends
+// to. It also completes an interrupted call. The log's other erasures do not apply, because the log may have diverged
+// from the archive. Each rewritten file gets a receipt.
+func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
+	err = (&guard{from: from, erasing: true}).edit(ctx, dir, func(dir storage.Store, m *layout.Manifest) error {
+		w := erase.Locked(m, from, dir)
+		defer w.Close()
+		left, err = w.EraseClosed(ctx, from, ids, &r)
+		return err
+	})
+	return left, err
 }

@@ -1,21 +1,129 @@
 package archive
 
-import "testing"
+import (
+	"context"
+	"encoding/base64"
+	"os"
+	"testing"
+	"time"
 
-var realGroupRows, realBlockBytes, realKeptBlocks = groupRows, blockBytes, cachedBlocks
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/erase"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/verify"
+)
+
+var realGroupRows, realBlockBytes, realKeptBlocks = codec.GroupRows, codec.BlockBytes, lookup.CachedBlocks
 
 func init() { useSmallSizes() }
 
 // useSmallSizes shrinks Parquet row groups and index blocks to a hundredth of their real size, and makes readers cache
 // only a few blocks.
-func useSmallSizes() { groupRows, blockBytes, cachedBlocks = realGroupRows/100, realBlockBytes/100, 10 }
+func useSmallSizes() {
+	codec.GroupRows, codec.BlockBytes, lookup.CachedBlocks = realGroupRows/100, realBlockBytes/100, 10
+}
 
 // UseRealSizes gives a benchmark the sizes that a broker uses.
 func UseRealSizes(b *testing.B) {
 	b.Helper()
-	groupRows, blockBytes, cachedBlocks = realGroupRows, realBlockBytes, realKeptBlocks
+	codec.GroupRows, codec.BlockBytes, lookup.CachedBlocks = realGroupRows, realBlockBytes, realKeptBlocks
 	b.Cleanup(useSmallSizes)
 }
 
 // BytesRead returns how much the reader has read of events, indexes and trees.
-func (r *Reader) BytesRead() int64 { return r.bytes.Load() }
+func (r *Reader) BytesRead() int64 { return r.reader.Bytes.Load() }
+
+// Downloads maps each file name to the sizes, in bytes, of the reads of that file.
+type Downloads map[string][]int64
+
+// meteredBucket is a directory that is treated as a bucket, and notes what is opened as a download.
+type meteredBucket struct {
+	storage.Store
+	read Downloads
+}
+
+func (b meteredBucket) Leased() bool { return true }
+
+func (b meteredBucket) With(context.Context) storage.Store { return b }
+
+func (b meteredBucket) Open(name string, size int64) (storage.File, error) {
+	file, err := b.Store.Open(name, size)
+	if err == nil {
+		b.read[name] = append(b.read[name], file.Size())
+	}
+	return file, err
+}
+
+func (b meteredBucket) ReadFile(name string) ([]byte, error) {
+	data, err := b.Store.ReadFile(name)
+	b.read[name] = append(b.read[name], int64(len(data)))
+	return data, err
+}
+
+// Follow erases the selections from the archive files as a Follower would, using one erasure request per selection. It
+// returns the numbers of the completed requests, and records in d all reads except those of the manifest.
+func (d Downloads) Follow(ctx context.Context, from ErasingSource, location string, selections ...Selection) (done []int64, err error) {
+	local, err := storage.At(ctx, location)
+	if err != nil {
+		return nil, err
+	}
+	m, err := layout.ReadManifest(local)
+	if err != nil {
+		return nil, err
+	}
+	last, err := from.Seal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	requests := make([]*erase.Request, len(selections))
+	for i, s := range selections {
+		requests[i] = &erase.Request{ID: int64(i), Selection: s, Last: last, Due: true, DueAt: time.Unix(1, 0)}
+	}
+	m.Folds = true
+	if done, err = erase.ApplyRequests(ctx, &m, from, meteredBucket{local, d}, requests); err == nil {
+		_, err = writeLocked(ctx, &m, from, meteredBucket{local, d}, "", func(_, _ eventstore.Position) {})
+	}
+	return done, err
+}
+
+// RewriteIndexes converts an archive's indexes to the format of release 1.3.0. If forge is true, it instead tampers
+// with them by clearing their Bloom filters.
+func RewriteIndexes(ctx context.Context, location string, forge bool) error {
+	dir, err := storage.At(ctx, location)
+	if err != nil {
+		return err
+	}
+	m, err := layout.ReadManifest(dir)
+	for i := 0; err == nil && i < len(m.Files); i++ {
+		f := &m.Files[i]
+		var x *index.Index
+		if x, err = f.ReadIndex(dir); err != nil {
+			return err
+		}
+		if forge {
+			x.Blocks[0].Terms = index.NewFilter(nil, index.BlockFilterBits, 0)
+		} else {
+			x.ForgetDetails()
+		}
+		f.Index = base64.StdEncoding.EncodeToString(f.Bind(x.Summary()))
+		err = os.WriteFile(dir.Path(f.IndexName()), f.Bind(x), 0o600)
+	}
+	if err != nil {
+		return err
+	}
+	return m.Save(dir)
+}
+
+// VerifyIndexes checks that the index of each archive file matches its events. Unlike Verify, it does not check the
+// log's hash chain.
+func VerifyIndexes(ctx context.Context, location string) error {
+	dir, m, _, err := layout.OpenDamaged(ctx, location)
+	for i := 0; err == nil && i < len(m.Files); i++ {
+		_, err = verify.Index(&m.Files[i], dir)
+	}
+	return err
+}

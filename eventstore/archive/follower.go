@@ -11,7 +11,10 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/archive/internal/erase"
+	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/writer"
 )
 
 // Follower archives a log continuously, as leat serve --archive does. The Followers of several brokers take turns by the
@@ -23,8 +26,8 @@ type Follower struct {
 	interval time.Duration
 	former   string // the previous location, which the database keeps until a run finds the archive in dir
 
-	manifest Manifest // the manifest after the last run
-	sound    bool     // the last run succeeded
+	manifest layout.Manifest // the manifest after the last run
+	sound    bool            // the last run succeeded
 	guard    guard
 	checker  checker
 }
@@ -98,7 +101,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		_, err = f.check(ctx, false)
 		return err
 	}
-	f.manifest, f.sound, f.guard.agreed = Manifest{}, false, ""
+	f.manifest, f.sound, f.guard.agreed = layout.Manifest{}, false, ""
 	location, failure := dir.String(), err.Error()
 	if err = fmt.Errorf("archive to %s: %w", dir, err); f.former != "" {
 		location, failure = f.former, err.Error()
@@ -161,7 +164,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	}
 	found, err := f.resume(ctx, dir, before, len(requests) > 0)
 	if err == nil {
-		_, err = f.repair(ctx, dir, append(before.damaged, found.incomplete...))
+		_, err = f.repair(ctx, dir, append(before.damaged, found.Incomplete...))
 	}
 	if err != nil {
 		return err
@@ -171,39 +174,42 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		_, _ = f.pool.Exec(ctx, advanceSQL, dir.String(), to, len(m.Files), m.Erased) // lets retention proceed during a long run
 	}
 	done, err := f.apply(ctx, dir, requests, advance)
-	for repaired := true; repaired && len(blamed(err)) > 0; {
-		var failure error
-		if repaired, failure = f.repairBlamed(ctx, dir, blamed(err)); failure != nil {
+	for repaired := true; repaired && len(layout.Blamed(err)) > 0; {
+		failure := f.reload(dir)
+		if failure == nil {
+			repaired, failure = f.repair(ctx, dir, layout.Blamed(err))
+		}
+		if failure != nil {
 			return errors.Join(err, failure)
 		} else if repaired {
 			done, err = f.apply(ctx, dir, requests, advance)
 		}
 	}
 	if err != nil { // an erasure that fails does not stop archiving, or the other erasures
-		if failure := f.extendOnly(ctx, dir, advance); failure != nil {
+		if f.reload(dir) != nil || writer.CatchUp(ctx, m, f.source, dir, advance) != nil {
 			return err
 		}
 	}
-	if len(done) > 0 && found.spared == nil {
+	if len(done) > 0 && found.Spared == nil {
 		if _, failure := f.pool.Exec(ctx, erasedSQL, done); failure != nil {
 			return errors.Join(err, eventstore.FromPg(failure))
 		}
 	}
-	if err = errors.Join(err, found.spared); err != nil {
+	if err = errors.Join(err, found.Spared); err != nil {
 		return err
 	}
-	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.last(), len(m.Files), m.Erased)
-	f.sound, f.guard.agreed = err == nil, m.digest()
+	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.Last(), len(m.Files), m.Erased)
+	f.sound, f.guard.agreed = err == nil, m.Digest()
 	return eventstore.FromPg(err)
 }
 
 // apply carries out the erasures, and archives new events. It returns the completed erasure requests even if it also
 // returns an error.
-func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*request, advance func(to, end eventstore.Position)) (done []int64, err error) {
-	if done, err = f.manifest.eraseRequested(ctx, f.source, dir, requests); err != nil {
+func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*erase.Request, advance func(to, end eventstore.Position)) (done []int64, err error) {
+	if done, err = erase.ApplyRequests(ctx, &f.manifest, f.source, dir, requests); err != nil {
 		return done, err
 	}
-	if _, err = f.manifest.write(ctx, f.source, dir, "", advance); err != nil {
+	if _, err = writeLocked(ctx, &f.manifest, f.source, dir, "", advance); err != nil {
 		return nil, err // report no request as done: its erasures may not have reached the files yet
 	}
 	return done, nil
@@ -211,23 +217,15 @@ func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*req
 
 // reload drops the changes of the manifest that a failed step has not saved.
 func (f *Follower) reload(dir storage.Store) error {
-	m, err := readManifest(dir)
+	m, err := layout.ReadManifest(dir)
 	if err != nil {
 		return err
-	} else if m.version != f.manifest.version { // another writer has taken over the manifest
-		return fmt.Errorf("%s %w", dir.Path(manifestName), storage.ErrChanged)
+	} else if m.Version != f.manifest.Version { // another writer has taken over the manifest
+		return fmt.Errorf("%s %w", dir.Path(layout.ManifestName), storage.ErrChanged)
 	}
-	m.writer, m.folds = f.manifest.writer, true
+	m.Writer, m.Folds = f.manifest.Writer, true
 	f.manifest = m
 	return nil
-}
-
-// repairBlamed repairs the files on which a step has failed.
-func (f *Follower) repairBlamed(ctx context.Context, dir storage.Store, suspects []string) (repaired bool, err error) {
-	if err := f.reload(dir); err != nil {
-		return false, err
-	}
-	return f.repair(ctx, dir, suspects)
 }
 
 // repair recreates the damaged files among suspects from the log, and records those that it cannot repair.
@@ -235,46 +233,58 @@ func (f *Follower) repair(ctx context.Context, dir storage.Store, suspects []str
 	if len(suspects) == 0 {
 		return false, nil
 	}
-	before := f.manifest.digest()
-	lost, err := f.manifest.repair(ctx, f.source, dir, suspects)
+	before := f.manifest.Digest()
+	lost, err := writer.Repair(ctx, &f.manifest, f.source, dir, suspects)
 	if err != nil {
 		return false, err
 	}
-	return f.manifest.digest() != before, f.noteDamage(ctx, suspects, blamed(lost.err()))
-}
-
-// extendOnly archives what is new, and leaves the erasures to a later run.
-func (f *Follower) extendOnly(ctx context.Context, dir storage.Store, advance func(to, end eventstore.Position)) error {
-	if err := f.reload(dir); err != nil {
-		return err
-	}
-	return f.manifest.catchUp(ctx, f.source, dir, advance)
+	return f.manifest.Digest() != before, f.noteDamage(ctx, suspects, layout.Blamed(lost.Err()))
 }
 
 // resume reloads the changed parts of the manifest, and records in the log any files that it may not know about. It
 // lists the archive only if a run may have left stray files, or before an erasure, which must not miss any.
-func (f *Follower) resume(ctx context.Context, dir storage.Store, before progress, erasing bool) (found swept, err error) {
-	if f.manifest, err = f.manifest.refresh(dir); err != nil {
+func (f *Follower) resume(ctx context.Context, dir storage.Store, before progress, erasing bool) (found writer.Swept, err error) {
+	if f.manifest, err = f.manifest.Refresh(dir); err != nil {
 		return found, err
 	}
 	m := &f.manifest
-	if err := m.checkEnd(before.archivedTo); err != nil {
+	if err := m.CheckEnd(before.archivedTo); err != nil {
 		return found, err
 	}
 	if err := f.guard.claim(ctx, dir, m); err != nil {
 		return found, err
 	}
-	if m.folds = true; !f.sound || before.unfinished || erasing {
-		found, err = m.sweep(ctx, f.source, dir)
+	if m.Folds = true; !f.sound || before.unfinished || erasing {
+		found, err = writer.Sweep(ctx, m, f.source, dir)
 	} else {
-		err = m.claim(dir, false)
+		err = m.Fence(dir, false)
 	}
 	for i := 0; err == nil && i < len(m.Files); i++ {
 		if file := &m.Files[i]; file.To > before.archivedTo || file.Erased > 0 && file.Erased >= before.erasedTo {
-			if err = note(ctx, f.source, file); left(err) {
+			if err = writer.Note(ctx, f.source, file); writer.IsDropped(err) {
 				err = nil
 			}
 		}
 	}
 	return found, err
+}
+
+const requestsSQL = `-- archive.requests
+select x.id, x.selection, x.last_position, x.actor, x.reason, x.due_at <= clock_timestamp(), x.due_at, x.selected, x.residues
+from leat.archive_erasures x
+order by x.id`
+
+const saveRequestSQL = `-- archive.saveRequest
+update leat.archive_erasures set selected = array(select distinct unnest(selected || $2::bigint[])), residues = $3 where id = $1`
+
+func (f *Follower) requests(ctx context.Context) ([]*erase.Request, error) {
+	rows, _ := f.pool.Query(ctx, requestsSQL)
+	requests, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[erase.Request])
+	for _, r := range requests {
+		r.Save = func(ctx context.Context, selected []eventstore.MessageID) error {
+			_, err := f.pool.Exec(ctx, saveRequestSQL, r.ID, selected, r.Residues)
+			return eventstore.FromPg(err)
+		}
+	}
+	return requests, eventstore.FromPg(err)
 }

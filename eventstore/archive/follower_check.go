@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 )
 
@@ -25,7 +26,7 @@ const (
 // checker holds the state of the integrity checks. They only read the archive, so they need not wait for a run.
 type checker struct {
 	sync.Mutex
-	manifest Manifest
+	manifest layout.Manifest
 	guard    guard
 }
 
@@ -55,8 +56,8 @@ type checks struct {
 type ranges = pgtype.Multirange[pgtype.Range[int64]]
 
 // anyDamaged reports whether the manifest or one of the files is already known to be damaged.
-func (c *checks) anyDamaged(files []File) bool {
-	return slices.ContainsFunc(c.damaged, isPart) || slices.ContainsFunc(files, func(file File) bool { return slices.Contains(c.damaged, file.Name) })
+func (c *checks) anyDamaged(files []layout.File) bool {
+	return slices.ContainsFunc(c.damaged, layout.IsPart) || slices.ContainsFunc(files, func(file layout.File) bool { return slices.Contains(c.damaged, file.Name) })
 }
 
 // Check verifies the archive files whose events retention is about to drop from the log, and reports whether retention
@@ -77,8 +78,8 @@ func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err er
 		return false, eventstore.FromPg(err)
 	}
 	m := &f.checker.manifest
-	if *m, err = m.refresh(dir); err == nil {
-		err = m.checkEnd(c.archivedTo)
+	if *m, err = m.Refresh(dir); err == nil {
+		err = m.CheckEnd(c.archivedTo)
 	}
 	if err == nil && (c.wantedTo > 0 || len(c.wantedKept) > 0) { // a file that another database has rewritten matches its digest too
 		err = f.checker.guard.compare(ctx, dir, m, false)
@@ -107,8 +108,8 @@ where location = $1 and leat_core.digest_at($3) = $4`
 
 // checkExpired reads the files from the beginning of the log to the position that retention wants to drop.
 func (f *Follower) checkExpired(ctx context.Context, dir storage.Store, c *checks) (intact bool, err error) {
-	files := slices.DeleteFunc(slices.Clone(f.checker.manifest.Files), func(file File) bool {
-		return file.From > c.wantedTo || file.To < c.begin && (!file.kept() || file.Seal != c.droppedAt)
+	files := slices.DeleteFunc(slices.Clone(f.checker.manifest.Files), func(file layout.File) bool {
+		return file.From > c.wantedTo || file.To < c.begin && (!file.Kept() || file.Seal != c.droppedAt)
 	})
 	if len(files) == 0 || c.wantedTo < c.begin || c.anyDamaged(files) {
 		return false, nil
@@ -141,7 +142,7 @@ where a.location = $1 and a.wanted_kept = $2`
 // checkKept reads the next files with events that compaction has kept, and that retention now wants to drop.
 func (f *Follower) checkKept(ctx context.Context, dir storage.Store, c *checks) (intact bool, err error) {
 	var (
-		files       []File
+		files       []layout.File
 		lows, highs []int64
 		size        int64
 		upTo        *int64
@@ -177,7 +178,7 @@ update leat.archiver set scrubbed_from = $3, scrubbed_at = clock_timestamp() + $
 // scrub reads the next file of the background check. It goes backwards, so a pass ends however fast the archive grows.
 func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *checks) error {
 	files := f.checker.manifest.Files
-	i := slices.IndexFunc(files, func(file File) bool { return file.From >= c.scrubbedFrom })
+	i := slices.IndexFunc(files, func(file layout.File) bool { return file.From >= c.scrubbedFrom })
 	if i <= 0 {
 		i = len(files)
 	}
@@ -185,7 +186,7 @@ func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *checks) erro
 		return nil
 	}
 	file := files[i-1]
-	if _, err := f.inspect(ctx, dir, []File{file}); err != nil {
+	if _, err := f.inspect(ctx, dir, []layout.File{file}); err != nil {
 		return err
 	}
 	_, err := f.pool.Exec(ctx, scrubbedSQL, dir.String(), c.scrubbedFrom, file.From, time.Duration(file.Size)*(time.Second/scrubRate))
@@ -209,16 +210,16 @@ func (f *Follower) noteDamage(ctx context.Context, inspected, damaged []string) 
 }
 
 // inspect reads some files and the parts of the manifest that list them, and records their damage.
-func (f *Follower) inspect(ctx context.Context, dir storage.Store, files []File) (intact bool, err error) {
+func (f *Follower) inspect(ctx context.Context, dir storage.Store, files []layout.File) (intact bool, err error) {
 	var names, damaged []string
 	m, checks := &f.checker.manifest, map[string]func(context.Context, storage.Store) (damage, err error){}
 	for i := range files {
-		checks[files[i].Name] = files[i].inspect
+		checks[files[i].Name] = files[i].Inspect
 	}
 	rest := m.Files
-	for _, p := range m.parts {
-		if slices.ContainsFunc(rest[:p.Files], func(file File) bool { return checks[file.Name] != nil }) {
-			checks[p.Name] = p.inspect
+	for _, p := range m.Parts {
+		if slices.ContainsFunc(rest[:p.Files], func(file layout.File) bool { return checks[file.Name] != nil }) {
+			checks[p.Name] = p.Inspect
 		}
 		rest = rest[p.Files:]
 	}
@@ -232,12 +233,12 @@ func (f *Follower) inspect(ctx context.Context, dir storage.Store, files []File)
 		}
 	}
 	if intact = len(damaged) == 0; !intact { // an erasure may have replaced the files meanwhile
-		if *m, err = m.refresh(dir); err != nil {
+		if *m, err = m.Refresh(dir); err != nil {
 			return false, err
 		}
 		damaged = slices.DeleteFunc(damaged, func(name string) bool {
-			return !slices.ContainsFunc(m.Files, func(file File) bool { return file.Name == name }) &&
-				!slices.ContainsFunc(m.parts, func(p part) bool { return p.Name == name })
+			return !slices.ContainsFunc(m.Files, func(file layout.File) bool { return file.Name == name }) &&
+				!slices.ContainsFunc(m.Parts, func(p layout.Part) bool { return p.Name == name })
 		})
 	}
 	return intact, f.noteDamage(ctx, names, damaged)

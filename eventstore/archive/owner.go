@@ -1,14 +1,22 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"leat/eventstore"
+	"leat/eventstore/archive/internal/erase"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/writer"
 )
 
 // Database tells a database apart from its restored dumps and branches, which have the same log.
@@ -24,14 +32,6 @@ type identified interface {
 	Database(ctx context.Context) (Database, error)
 }
 
-// owner is the manifest's record of the database that may write to the archive. Earlier releases ignore it, and drop it
-// when they save the manifest.
-type owner struct {
-	Database string              `json:"database"`
-	Since    time.Time           `json:"since"`             // only a later takeover changes the owner
-	TakenAt  eventstore.Position `json:"takenAt,omitempty"` // where the archive ended at the takeover, if there was one
-}
-
 var errForeign = errors.New("belongs to another database")
 
 // foreign returns the refusal to write to an archive, with the operator's options.
@@ -43,25 +43,26 @@ func foreign(dir storage.Store, why, takeover string) error {
 // guard decides whether a database may write to an archive. The manifest has to name the database as its owner. A
 // block-level clone has the ID of its original, so the log also has to agree with the files.
 type guard struct {
-	from    Source
-	db      *Database // nil if the source does not know it
-	erasing bool      // admit a closed archive too
-	force   bool      // take the archive over
+	from     Source
+	db       *Database // nil if the source does not know it
+	erasing  bool      // admit a closed archive too
+	existing bool      // do not create an archive
+	force    bool      // take the archive over
 
 	agreed string // digest of the last manifest that agreed with the log
 	closed bool   // the log cannot continue that manifest
 }
 
 // admit returns the archive's owner from now on, or an error unless that is the guard's database. It writes nothing.
-func (g *guard) admit(ctx context.Context, dir storage.Store, m *Manifest) (owner, error) {
+func (g *guard) admit(ctx context.Context, dir storage.Store, m *layout.Manifest) (layout.Owner, error) {
 	if source, ok := g.from.(identified); ok && g.db == nil {
 		db, err := source.Database(ctx)
 		if err != nil {
-			return m.owner, fmt.Errorf("ask which database this is: %w", err)
+			return m.Owner, fmt.Errorf("ask which database this is: %w", err)
 		}
 		g.db = &db
 	}
-	next := m.owner
+	next := m.Owner
 	switch db := g.db; {
 	case db == nil && !g.erasing:
 		return next, nil
@@ -69,78 +70,78 @@ func (g *guard) admit(ctx context.Context, dir storage.Store, m *Manifest) (owne
 	case g.force && db.ID == "":
 		return next, errors.New("the broker is too old to own an archive: upgrade it")
 	case g.force, db.TakenOverAt.After(next.Since):
-		next = owner{db.ID, db.Now.UTC(), m.last()}
-	case len(m.Files) == 0, next.Database == "" && m.last() >= db.Forked:
-		next = owner{Database: db.ID, Since: db.Now.UTC()}
+		next = layout.Owner{Database: db.ID, Since: db.Now.UTC(), TakenAt: m.Last()}
+	case len(m.Files) == 0, next.Database == "" && m.Last() >= db.Forked:
+		next = layout.Owner{Database: db.ID, Since: db.Now.UTC()}
 	case db.Forked > 0:
 		return next, foreign(dir, "this one is a copy, and only reads it", "run leat archive --takeover if this database replaces the original")
 	default:
 		return next, foreign(dir, "it is the archive of another log, or of another copy of this log", "take it over with leat archive --takeover --to "+dir.String())
 	}
 	if next.Database == "" {
-		next = owner{}
+		next = layout.Owner{}
 	}
-	return next, g.compare(ctx, dir, m, g.db == nil || g.db.ID == "" || next.TakenAt == m.last())
+	return next, g.compare(ctx, dir, m, g.db == nil || g.db.ID == "" || next.TakenAt == m.Last())
 }
 
 // claim is admit for the holder of the archive's lock. It records a new owner in the manifest.
-func (g *guard) claim(ctx context.Context, dir storage.Store, m *Manifest) error {
+func (g *guard) claim(ctx context.Context, dir storage.Store, m *layout.Manifest) error {
 	next, err := g.admit(ctx, dir, m)
-	if err != nil || next == m.owner {
+	if err != nil || next == m.Owner {
 		return err
 	}
-	if m.owner = next; len(m.Files) == 0 { // the sweep saves the first manifest, once it knows that none is missing
+	if m.Owner = next; len(m.Files) == 0 { // the sweep saves the first manifest, once it knows that none is missing
 		return nil
 	}
-	return m.saveEnd(dir)
+	return m.SaveEnd(dir)
 }
 
 // compare returns an error if the archive has events or erasures that the log lacks. confirmed means that an operator has
 // accepted such events, so that an erasure may rewrite their files.
-func (g *guard) compare(ctx context.Context, dir storage.Store, m *Manifest, confirmed bool) error {
-	if len(m.Files) == 0 || g.agreed == m.digest() {
+func (g *guard) compare(ctx context.Context, dir storage.Store, m *layout.Manifest, confirmed bool) error {
+	if len(m.Files) == 0 || g.agreed == m.Digest() {
 		return nil
 	}
-	page, err := g.from.Verify(ctx, m.end())
-	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= m.last()
+	page, err := g.from.Verify(ctx, m.End())
+	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= m.Last()
 	if g.closed = err != nil || len(page.Faults) > 0; err != nil && g.erasing { // retention may have overtaken the archive
-		if dropped, _ := lastDropped(ctx, g.from); dropped > m.last() {
+		if dropped, _ := writer.LastDropped(ctx, g.from); dropped > m.Last() {
 			err = nil
 		}
 	}
-	w := m.session(g.from, dir)
-	defer w.close()
+	w := erase.Locked(m, g.from, dir)
+	defer w.Close()
 	switch {
 	case err != nil:
 	case g.erasing && g.closed:
-		err = w.checkSameLog(ctx)
-	case !g.erasing && !diverged && slices.ContainsFunc(m.Files, func(f File) bool { return f.Receipt != "" }):
-		err = w.checkErasures(ctx)
+		err = checkSameLog(ctx, w)
+	case !g.erasing && !diverged && slices.ContainsFunc(m.Files, func(f layout.File) bool { return f.Receipt != "" }):
+		err = checkErasures(ctx, w)
 	}
 	if err == nil && diverged && (!g.erasing || !confirmed) {
 		err = foreign(dir, "the log does not continue this archive, which has events of another log, of a clone, or from before a restore",
 			"run leat archive --takeover --to "+dir.String()+" if you only want to erase in it")
 	}
 	if err == nil {
-		g.agreed = m.digest()
+		g.agreed = m.Digest()
 	}
 	return err
 }
 
 // checkErasures returns an error if files have lost messages that are intact in the log, which is then their only copy.
 // Only an erasure with receipts can do that without adding its own events to the archive.
-func (w *session) checkErasures(ctx context.Context) error {
-	log, ok := w.from.(publishedSource)
+func checkErasures(ctx context.Context, w *erase.Session) error {
+	log, ok := w.From.(publishedSource)
 	if !ok {
 		return nil
 	}
-	erased := newErased()
-	if _, err := w.readIntact(ctx, erased.read); err != nil { // retention does not trust a damaged file anyway
+	erased := erase.NewErased()
+	if _, err := w.ReadIntact(ctx, func(s *Snapshot) error { return erase.Collect(erased, s) }); err != nil { // retention does not trust a damaged file anyway
 		return err
 	}
-	found, err := erased.revivedIn(ctx, log)
+	found, err := revivedIn(ctx, erased, log)
 	if err == nil && found.Intact > 0 {
-		err = foreign(w.dir, fmt.Sprintf("it has erased %d messages there that this log still has", found.Intact), "erase them here too")
+		err = foreign(w.Dir, fmt.Sprintf("it has erased %d messages there that this log still has", found.Intact), "erase them here too")
 	}
 	return err
 }
@@ -148,13 +149,150 @@ func (w *session) checkErasures(ctx context.Context) error {
 // TakeOver makes the source's database the owner of one archive of its log, which the former owner loses. If the archive
 // has events that the log lacks, the database can then erase in it, but not append to it.
 func TakeOver(ctx context.Context, from Source, location string) error {
+	g := &guard{from: from, erasing: true, force: true, existing: true}
+	return g.edit(ctx, location, func(storage.Store, *layout.Manifest) error { return nil })
+}
+
+const ownerSQL = `-- archive.owner
+select a.location,
+       a.archived_to,
+       coalesce(h.restored, 0),
+       coalesce(h.copied, 0),
+       coalesce(h.copy_id::text, ''),
+       coalesce(case when h.needs_takeover then h.copied end, 0),
+       coalesce(h.taken_over_at, '0001-01-01 00:00:00Z'),
+       clock_timestamp()
+from leat.archiver a left join leat.home h on true`
+
+// ownSQL records for the status whether a copy of the database is refused its archive.
+const ownSQL = `-- archive.own
+update leat.archiver set needs_takeover = $2, owned_since = case when $2 then owned_since else greatest(owned_since, $3) end
+where location = $1 and owned_since < $3`
+
+// admit returns an error unless this database may write to the archive, and registers a new location. It writes nothing
+// there, not even a lock.
+func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
+	var (
+		location                     string
+		archivedTo, restored, copied eventstore.Position
+	)
+	db := f.guard.db
+	err := f.pool.QueryRow(ctx, ownerSQL).Scan(&location, &archivedTo, &restored, &copied, &db.ID, &db.Forked, &db.TakenOverAt, &db.Now)
+	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return eventstore.FromPg(err)
+	}
+	moving := f.former != "" && location == f.former
+	if !moving && location != dir.String() { // a broker with a different --archive setting has started meanwhile
+		f.former = ""
+		return nil
+	}
+	if f.manifest, err = f.manifest.Refresh(dir); err != nil {
+		return err
+	}
+	if !moving {
+		f.former, err = "", f.manifest.CheckEnd(archivedTo)
+	} else if len(f.manifest.Files) == 0 && restored <= archivedTo && !f.lostFormer(ctx) { // probably a mistyped location
+		err = fmt.Errorf("there is no archive here, and the log already has one in %s: correct --archive, copy the archive here, "+
+			"or start a broker once with --archive off to give up the former one", f.former)
+	}
+	if err == nil {
+		_, err = f.guard.admit(ctx, dir, &f.manifest)
+	}
+	waits := db.Forked > 0 && errors.Is(err, errForeign)
+	if err != nil && !waits {
+		return err
+	}
+	if moving {
+		if _, err := f.pool.Exec(ctx, enrollSQL, dir.String(), f.interval, true); err != nil {
+			return eventstore.FromPg(err)
+		}
+		f.former = ""
+	}
+	_, failure := f.pool.Exec(ctx, ownSQL, dir.String(), waits, copied)
+	return errors.Join(err, eventstore.FromPg(failure))
+}
+
+// lostFormer reports whether another database has written to the former archive, so that this one needs a new location.
+func (f *Follower) lostFormer(ctx context.Context) bool {
+	var m layout.Manifest
+	dir, err := storage.At(ctx, f.former)
+	if err == nil {
+		m, err = layout.ReadManifest(dir)
+	}
+	if err == nil {
+		_, err = f.guard.admit(ctx, dir, &m)
+	}
+	return errors.Is(err, errForeign)
+}
+
+// probe checks that the guard admits its database, and that the archive is writable. It reports whether the archive is closed.
+func (g *guard) probe(ctx context.Context, dir storage.Store, m *layout.Manifest) (closed bool, err error) {
+	if _, err := g.admit(ctx, dir, m); err != nil {
+		return false, err
+	}
+	unlock, err := dir.Lock()
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, unlock()) }()
+	const probe = layout.ManifestName + ".probe.tmp"
+	if err := cmp.Or(dir.Write(probe, func(*os.File) error { return nil }), dir.Remove(probe)); err != nil {
+		return false, fmt.Errorf("write to the archive: %w", err)
+	}
+	return g.closed, nil
+}
+
+// edit locks an archive for writing, and calls change. from may be nil.
+func edit(ctx context.Context, from Source, location string, change func(dir storage.Store, m *layout.Manifest) error) error {
+	return (&guard{from: from}).edit(ctx, location, change)
+}
+
+func (g *guard) edit(ctx context.Context, location string, change func(dir storage.Store, m *layout.Manifest) error) (err error) {
+	var m layout.Manifest
 	dir, err := storage.At(ctx, location)
 	if err == nil {
-		err = checkFilled(dir)
+		m, err = layout.ReadManifest(dir)
+	}
+	if err == nil && g.existing && len(m.Files) == 0 {
+		err = layout.CheckFilled(dir)
+	} else if err == nil {
+		_, err = g.admit(ctx, dir, &m) // a database that is refused must not even take the lock
 	}
 	if err != nil {
 		return err
 	}
-	g := &guard{from: from, erasing: true, force: true}
-	return g.edit(ctx, location, func(storage.Store, *Manifest) error { return nil })
+	unlock, err := dir.Lock()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, unlock()) }()
+	if m, err = m.Refresh(dir); err == nil {
+		err = g.claim(ctx, dir, &m)
+	}
+	if err != nil {
+		return err
+	}
+	found, err := writer.Sweep(ctx, &m, g.from, dir)
+	if err != nil {
+		return err
+	}
+	m.Suspects = found.Incomplete
+	return errors.Join(change(dir, &m), found.Spared)
+}
+
+// checkSameLog checks that the log and the archive have a channel in common, by comparing declaration timestamps.
+// Unlike events and their digests, these survive retention and restores.
+func checkSameLog(ctx context.Context, w *erase.Session) error {
+	var declared map[int64]bool
+	damage, err := w.ReadIntact(ctx, func(s *Snapshot) (err error) {
+		declared, err = lookup.Declarations(s, true)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if shared, err := sharesChannel(ctx, w.From, declared); shared || err != nil {
+		return err
+	}
+	return cmp.Or(damage, fmt.Errorf("%s is the archive of another log: if its broker is gone, restore it with leat restore, and erase there", w.Dir))
 }

@@ -27,13 +27,13 @@ var sqlExceptions = []string{
 	"eventstore/retention.go prune_history",
 	"eventstore/retention.go snapshot_catalog",
 	"eventstore/retention.go take_snapshot",
-	"eventstore/archive/restore_finish.go finish_erasures",
+	"eventstore/archive/internal/restore/restore.go finish_erasures",
 	"queries/relays.go relay_rows",
 	// A restore without a damaged file makes the catalog and the queues consistent with the events that are left.
-	"eventstore/archive/restore_gaps.go catalog_known",
-	"eventstore/archive/restore_gaps.go catalog_tables",
-	"eventstore/archive/restore_gaps.go purge_erased",
-	"eventstore/archive/restore_gaps.go snapshot_rows",
+	"eventstore/archive/internal/restore/gaps.go catalog_known",
+	"eventstore/archive/internal/restore/gaps.go catalog_tables",
+	"eventstore/archive/internal/restore/gaps.go purge_erased",
+	"eventstore/archive/internal/restore/gaps.go snapshot_rows",
 	// A client's transaction commits a replication point's offset atomically with its publishes and acks.
 	"commands/points.sql commit_points",
 	"commands/points.sql declare_point",

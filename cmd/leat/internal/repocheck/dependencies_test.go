@@ -50,7 +50,7 @@ var homes = map[string][]string{
 	"github.com/lmittmann/tint":              {"cmd"},
 	"github.com/schollz/progressbar/":        {"cmd"},
 	"go.yaml.in/yaml/":                       {"api/internal/strict", "cmd"},
-	"github.com/parquet-go/":                 {"eventstore/archive"},
+	"github.com/parquet-go/":                 {"eventstore/archive/internal/codec"},
 	"github.com/minio/":                      {"eventstore/archive/internal/storage"},
 	"golang.org/x/term":                      {"cmd"},
 	"github.com/stretchr/":                   {"migrations/dbtest", "api/internal/servertest", "cmd/leat/internal/clitest"},

@@ -1,0 +1,221 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/erase"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/wire"
+)
+
+// Manifest lists the files of an archive, in the order of the log.
+type Manifest struct {
+	Format  string                 `json:"format"`
+	Files   []File                 `json:"files"`
+	Erased  eventstore.Position    `json:"erased"`            // all erasures up to this position have been applied to all files
+	Erasing []eventstore.MessageID `json:"erasing,omitempty"` // the messages of an unfinished erasure in a closed archive
+}
+
+// File is a range of the log in a file. It has the fields of the manifest's entry, without the internal methods.
+type File layout.File
+
+func manifestOf(m *layout.Manifest) Manifest {
+	files := make([]File, len(m.Files))
+	for i := range files {
+		files[i] = File(m.Files[i])
+	}
+	return Manifest{m.Format, files, m.Erased, m.Erasing}
+}
+
+// Write seals the log, and archives everything up to the last seal. It also erases the messages that
+// the log has erased, and copies missing files from the log again. The format "" stands for that of the last file. Write returns the manifest and the
+// number of new files. It calls progress after each file.
+func Write(ctx context.Context, from Source, dir string, format Format, progress func(done, end eventstore.Position)) (m Manifest, added int, err error) {
+	store, err := storage.At(ctx, dir)
+	if err != nil {
+		return m, 0, err
+	}
+	if err := store.Create(); err != nil {
+		return m, 0, fmt.Errorf("make the archive: %w", err)
+	}
+	err = edit(ctx, from, dir, func(store storage.Store, current *layout.Manifest) error {
+		defer func() { m = manifestOf(current) }()
+		for _, f := range current.Files { // a run may have ended before recording its last file in the log
+			if err := writer.Note(ctx, from, &f); err != nil && !writer.IsDropped(err) {
+				return err
+			}
+		}
+		lost, err := writer.Repair(ctx, current, from, store, current.Suspects)
+		if err != nil {
+			return err
+		}
+		added, err = writeLocked(ctx, current, from, store, format, progress)
+		if before := current.Digest(); layout.IsDamage(err) { // an erasure has met a damaged file
+			_, failure := writer.Repair(ctx, current, from, store, layout.Blamed(err))
+			if failure == nil && current.Digest() == before {
+				return errors.Join(err, writer.CatchUp(ctx, current, from, store, progress))
+			}
+			more := 0
+			if err = failure; err == nil {
+				more, err = writeLocked(ctx, current, from, store, format, progress)
+			}
+			added += more
+		}
+		return errors.Join(err, lost.Err())
+	})
+	return m, added, err
+}
+
+// writeLocked seals the log, archives its new events and applies its erasures to the files. It returns the number of files
+// added. The caller must hold the archive's lock.
+func writeLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
+	if format == "" {
+		format = m.LastFormat()
+	}
+	sealed, err := from.Seal(ctx)
+	if err != nil {
+		return 0, err
+	}
+	since := m.Last()
+	if len(m.Files) == 0 { // new files already reflect all earlier erasures
+		since, m.Erased = sealed, sealed
+	}
+	if added, err = writer.Extend(ctx, m, from, dir, format, progress); err != nil {
+		return added, err
+	}
+	before := m.Digest()
+	if err := writer.AddTrees(ctx, m, from, dir); err != nil {
+		return added, err
+	}
+	if err := erase.Apply(ctx, m, from, dir, since); err != nil || m.Digest() == before && m.Erased <= m.Last() {
+		return added, err
+	}
+	// Verification needs the events of the applied erasures, and the log.archived events of the rewritten files, so
+	// archive those too.
+	since = m.Last()
+	if _, err := from.Seal(ctx); err != nil {
+		return added, err
+	}
+	more, err := writer.Extend(ctx, m, from, dir, format, progress)
+	if err == nil {
+		err = erase.Apply(ctx, m, from, dir, since)
+	}
+	return added + more, err
+}
+
+// AddIndexes builds an index for each archive file whose index is missing, invalid or from an earlier release. It
+// returns the manifest and the number of files indexed, and calls progress after each file. It needs no broker.
+func AddIndexes(ctx context.Context, location string, progress func(done, end eventstore.Position)) (all Manifest, added int, err error) {
+	err = (&guard{existing: true}).edit(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
+		var damage layout.DamageList
+		added, err = m.AddIndexes(ctx, dir, &damage, progress)
+		all = manifestOf(m)
+		return cmp.Or(err, damage.Err())
+	})
+	return all, added, err
+}
+
+// Open reads the manifest of an archive, and checks that its files exist. Without a manifest, it
+// returns one that lists no files. Here and in all other functions, dir is a directory or s3://bucket/prefix.
+func Open(dir string) (Manifest, error) {
+	store, err := storage.At(context.Background(), dir)
+	if err != nil {
+		return Manifest{}, err
+	}
+	m, err := layout.Open(store)
+	return manifestOf(&m), err
+}
+
+// Read visits the events from position first to position last, each with its line. 0 means no bound. Read checks the
+// digest of a file before it visits the events of the file. It stops at a damaged file with ArchiveDamaged, whose field
+// First says where to continue.
+func Read(location string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
+	ctx := context.Background()
+	dir, m, damage, err := layout.OpenDamaged(ctx, location)
+	if err != nil {
+		return err
+	}
+	if begin := m.Files[0].From; first > 0 && first < begin {
+		return fmt.Errorf("the archive begins at position %d", begin)
+	}
+	for _, f := range m.Files {
+		if f.To < first || (last > 0 && f.From > last) {
+			continue
+		}
+		if err := damage.Absorb(ctx, f.Verify(dir)); err != nil {
+			return err
+		} else if found := damage.Of(&f); found != nil {
+			e := layout.ErrDamaged(found)
+			e.First = f.To + 1
+			return e
+		}
+		err := f.Each(dir, func(e *wire.Event, line []byte) error {
+			if e.Position < first || (last > 0 && e.Position > last) {
+				return nil
+			}
+			e.Kind = eventdata.CurrentKind(e)
+			more, err := visit(e, line)
+			if err == nil && !more {
+				return layout.ErrStop
+			}
+			return err
+		})
+		if errors.Is(err, layout.ErrStop) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ErrUnavailable marks the errors of a request to a bucket, apart from a missing file.
+var ErrUnavailable = storage.ErrUnavailable
+
+// Reach checks that dir is reachable and has a manifest, without validating it.
+func Reach(ctx context.Context, dir string) error {
+	store, err := storage.At(ctx, dir)
+	if err != nil {
+		return err
+	}
+	if _, err = store.ReadFile(layout.ManifestName); err != nil && !errors.Is(err, ErrUnavailable) {
+		return fmt.Errorf("there is no archive in %s: %w", dir, err)
+	}
+	return err
+}
+
+// Repair reads every file of an archive. It copies the damaged ones from the log again, and rebuilds damaged indexes. It
+// returns the manifest and the number of repaired files, and ArchiveDamaged if the log no longer has the events of some.
+func Repair(ctx context.Context, from Source, location string) (all Manifest, repaired int, err error) {
+	err = (&guard{from: from, existing: true}).edit(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
+		defer func() { all = manifestOf(m) }()
+		var names []string
+		for _, f := range m.Files {
+			names = append(names, f.Name)
+		}
+		lost, err := writer.Repair(ctx, m, from, dir, names)
+		if err != nil {
+			return err
+		}
+		if repaired, err = m.AddIndexes(ctx, dir, lost, func(_, _ eventstore.Position) {}); err != nil {
+			return err
+		}
+		for i, name := range names {
+			if m.Files[i].Name != name {
+				repaired++
+			}
+		}
+		if _, err := writeLocked(ctx, m, from, dir, "", func(_, _ eventstore.Position) {}); err != nil { // verification needs the new files' log.archived events
+			return err
+		}
+		return lost.Err()
+	})
+	return all, repaired, err
+}

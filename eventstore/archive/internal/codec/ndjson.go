@@ -1,0 +1,169 @@
+package codec
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	"github.com/klauspost/compress/zstd"
+
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/wire"
+)
+
+// maxLine is larger than any event: a payload has at most 64 MiB, in base64.
+const maxLine = 256 << 20
+
+// AnyPayload accepts every payload that the broker embeds as JSON.
+var AnyPayload = json.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+
+// NDJSONCodec is the Codec of NDJSON.
+type NDJSONCodec struct {
+	Skip func(line []byte) bool // reports lines that can be skipped without decoding; may be nil
+}
+
+func (NDJSONCodec) Extension() string { return ".ndjson.zst" }
+
+func (NDJSONCodec) Write(to io.Writer) (io.WriteCloser, error) {
+	packed, err := zstd.NewWriter(to, zstd.WithEncoderConcurrency(1))
+	return &ndjsonWriter{packed: packed, to: to}, err
+}
+
+// ndjsonWriter packs lines into frames that can be decoded alone.
+type ndjsonWriter struct {
+	packed *zstd.Encoder
+	to     io.Writer
+	bytes  int  // bytes written to the current frame
+	full   bool // the next byte begins a frame
+}
+
+func (w *ndjsonWriter) Write(text []byte) (n int, err error) {
+	for line := range bytes.Lines(text) {
+		if w.full {
+			if err := w.packed.Close(); err != nil {
+				return n, err
+			}
+			w.packed.Reset(w.to)
+			w.bytes = 0
+		}
+		if _, err := w.packed.Write(line); err != nil {
+			return n, err
+		}
+		n, w.bytes = n+len(line), w.bytes+len(line)
+		w.full = w.bytes >= BlockBytes && line[len(line)-1] == '\n'
+	}
+	return n, nil
+}
+
+// Close ends the file with a nonce, in a frame that decoders skip.
+func (w *ndjsonWriter) Close() error {
+	if err := w.packed.Close(); err != nil {
+		return err
+	}
+	text := nonce()
+	frame, err := (&zstd.Header{Skippable: true, SkippableSize: uint32(len(text))}).AppendTo(nil)
+	if err == nil {
+		_, err = w.to.Write(append(frame, text...))
+	}
+	return err
+}
+
+// Read implements Codec.
+func (c NDJSONCodec) Read(file storage.File, visit func(e *wire.Event, line []byte) error) error {
+	r, err := newFrameReader(file)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	for r.skip = c.Skip; ; {
+		e, err := r.Next()
+		if e == nil {
+			return err
+		} else if err := visit(e, r.lines.Bytes()); err != nil {
+			return err
+		}
+	}
+}
+
+// Chunks walks the headers of frames and their blocks, as in RFC 8878. Earlier releases wrote a single frame.
+func (NDJSONCodec) Chunks(file io.ReaderAt, size int64) (list []Chunk, at int64, err error) {
+	buffer := make([]byte, zstd.HeaderMaxSize)
+	for at < size {
+		n, err := file.ReadAt(buffer, at)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return nil, 0, err
+		}
+		var frame zstd.Header
+		if err := frame.Decode(buffer[:n]); err != nil || frame.Skippable {
+			return list, at, err
+		}
+		end := at + int64(frame.HeaderSize)
+		for last := false; !last; {
+			if _, err := file.ReadAt(buffer[:3], end); err != nil {
+				return nil, 0, err
+			}
+			header := binary.LittleEndian.Uint32(buffer) & 0xffffff
+			content := int64(header >> 3)
+			if header>>1&3 == 1 { // an RLE block, which stores a single byte
+				content = 1
+			}
+			last, end = header&1 == 1, end+3+content
+		}
+		if frame.HasCheckSum {
+			end += 4
+		}
+		list, at = append(list, Chunk{Offset: at, Size: end - at}), end
+	}
+	return list, at, nil
+}
+
+func (NDJSONCodec) Open(file io.ReaderAt, _ int64, _ int, c *Chunk) (ChunkReader, error) {
+	return newFrameReader(io.NewSectionReader(file, c.Offset, c.Size))
+}
+
+func newFrameReader(from io.Reader) (*frameReader, error) {
+	packed, err := zstd.NewReader(from, zstd.WithDecoderConcurrency(1))
+	if err != nil {
+		return nil, err
+	}
+	r := &frameReader{packed: packed, lines: bufio.NewScanner(packed)}
+	r.lines.Buffer(make([]byte, 1<<16), maxLine)
+	return r, nil
+}
+
+type frameReader struct {
+	packed *zstd.Decoder
+	lines  *bufio.Scanner
+	passed int64
+	skip   func(line []byte) bool // may be nil
+}
+
+func (r *frameReader) SkipTo(n int64) error {
+	for ; r.passed < n; r.passed++ {
+		if !r.lines.Scan() {
+			return cmp.Or(r.lines.Err(), io.ErrUnexpectedEOF)
+		}
+	}
+	return nil
+}
+
+func (r *frameReader) Next() (*wire.Event, error) {
+	for r.lines.Scan() {
+		if r.passed++; r.skip == nil || !r.skip(r.lines.Bytes()) {
+			e := &wire.Event{}
+			if err := json.Unmarshal(r.lines.Bytes(), e, AnyPayload); err != nil {
+				return nil, fmt.Errorf("read an event: %w", err)
+			}
+			return e, nil
+		}
+	}
+	return nil, r.lines.Err()
+}
+
+func (r *frameReader) Close() { r.packed.Close() }

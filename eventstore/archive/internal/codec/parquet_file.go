@@ -1,0 +1,327 @@
+package codec
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/parquet-go/parquet-go"
+	"github.com/parquet-go/parquet-go/encoding/thrift"
+	"github.com/parquet-go/parquet-go/format"
+
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/wire"
+)
+
+// Size limits that cap the writer's memory, and how much a reader has to fetch for one row.
+const (
+	groupBytes = 32 << 20 // NDJSON bytes per row group; the last line may exceed it
+	batchRows  = 64       // rows per call of the Parquet library
+	batchBytes = 256 << 10
+)
+
+// GroupRows is the number of rows per row group. Tests lower it.
+var GroupRows = 100_000 // rows per row group; tests lower it
+
+type parquetCodec struct{}
+
+func (parquetCodec) Extension() string { return ".parquet" }
+
+func (parquetCodec) Write(to io.Writer) (io.WriteCloser, error) {
+	options := []parquet.WriterOption{
+		schema,
+		parquet.Compression(&parquet.Zstd),
+		// These settings are compatible with more readers than the defaults.
+		parquet.DataPageVersion(1),
+		parquet.DefaultEncodingFor(parquet.ByteArray, &parquet.Plain),
+		parquet.DataPageStatistics(false), // row groups have their own statistics
+		parquet.KeyValueMetadata("leat.nonce", nonce()),
+		parquet.DictionaryMaxBytes(1 << 20),
+		parquet.SortingWriterConfig(parquet.SortingColumns(parquet.Ascending("position"))),
+	}
+	for _, blob := range []string{"payload", "headers", "data"} { // min/max statistics of these columns would be as long as the values
+		options = append(options, parquet.SkipPageBounds(blob))
+	}
+	out := &footerHolder{to: to}
+	return &parquetWriter{out: out, table: parquet.NewGenericWriter[any](out, options...)}, nil
+}
+
+// parquetWriter turns lines into rows.
+type parquetWriter struct {
+	out        *footerHolder
+	table      *parquet.GenericWriter[any]
+	rows       []parquet.Row
+	bytes      int    // NDJSON size of the buffered rows
+	groupRows  int    // rows in the current row group
+	groupBytes int    // NDJSON size of the row group so far
+	line       []byte // the line as a reader will reconstruct it from the row
+}
+
+// Write writes whole lines.
+func (w *parquetWriter) Write(lines []byte) (int, error) {
+	for line := range bytes.Lines(lines) {
+		if err := w.add(line); err != nil {
+			return 0, err
+		}
+	}
+	return len(lines), nil
+}
+
+func (w *parquetWriter) add(line []byte) error {
+	var e wire.Event
+	if err := json.Unmarshal(line, &e); err != nil {
+		return fmt.Errorf("read an event: %w", err)
+	}
+	n := len(w.rows)
+	if w.rows = w.rows[:min(n+1, cap(w.rows))]; len(w.rows) == n {
+		w.rows = append(w.rows, nil)
+	}
+	w.rows[n] = rowOf(w.rows[n][:0], &e)
+	if same, err := eventOf(w.rows[n]); err != nil || !bytes.Equal(w.lineOf(same), line) {
+		return fmt.Errorf("the event at position %d has data that a Parquet file of this version does not keep; "+
+			"archive it with the broker's version, or as %s", e.Position, NDJSON)
+	}
+	w.bytes += len(line)
+	if len(w.rows) < batchRows && w.bytes < batchBytes {
+		return nil
+	}
+	return w.pass()
+}
+
+func (w *parquetWriter) lineOf(e *wire.Event) []byte {
+	w.line = e.AppendLine(w.line[:0])
+	return w.line
+}
+
+// pass flushes the buffered rows to the Parquet writer, and ends the row group if it is large enough.
+func (w *parquetWriter) pass() error {
+	return guarded(func() error {
+		if _, err := w.table.WriteRows(w.rows); err != nil {
+			return err
+		}
+		w.groupRows += len(w.rows)
+		w.groupBytes += w.bytes
+		w.rows, w.bytes = w.rows[:0], 0
+		if w.groupRows < GroupRows && w.groupBytes < groupBytes {
+			return nil
+		}
+		w.groupRows, w.groupBytes = 0, 0
+		return w.table.Flush()
+	})
+}
+
+// Close writes the end of the file.
+func (w *parquetWriter) Close() error {
+	if err := w.pass(); err != nil {
+		return err
+	}
+	return guarded(func() error {
+		if err := w.table.Flush(); err != nil {
+			return err
+		}
+		w.out.holding = true
+		return errors.Join(w.table.Close(), w.out.pass())
+	})
+}
+
+func (parquetCodec) Read(file storage.File, visit func(e *wire.Event, line []byte) error) error {
+	return storage.Spool(file, func(local storage.File) error {
+		table, err := openFooter(local, local.Size())
+		for i := 0; err == nil && i < len(table.RowGroups()); i++ {
+			err = readGroup(table.RowGroups()[i], visit)
+		}
+		return err
+	})
+}
+
+// readGroup reads a row group in batches.
+func readGroup(group parquet.RowGroup, visit func(e *wire.Event, line []byte) error) (err error) {
+	from := group.Rows()
+	defer func() { err = errors.Join(err, from.Close()) }()
+	rows := make([]parquet.Row, batchRows)
+	var line []byte
+	for left := group.NumRows(); left > 0; {
+		n, err := readRows(from, rows)
+		if err != nil {
+			return err
+		}
+		for _, r := range rows[:n] {
+			e, err := eventOf(r)
+			if err != nil {
+				return err
+			}
+			line = e.AppendLine(line[:0])
+			if err := visit(e, line[:len(line)-1]); err != nil {
+				return err
+			}
+		}
+		left -= int64(n)
+	}
+	return nil
+}
+
+// readRows reads at least one row, or returns an error.
+func readRows(from parquet.RowReader, rows []parquet.Row) (n int, err error) {
+	err = guarded(func() (err error) {
+		n, err = from.ReadRows(rows)
+		return err
+	})
+	switch {
+	case n > 0 && (err == nil || errors.Is(err, io.EOF)):
+		return n, nil
+	case err == nil || errors.Is(err, io.EOF):
+		return 0, io.ErrUnexpectedEOF
+	}
+	return 0, err
+}
+
+// guarded turns a panic of the library into an error.
+func guarded(do func() error) (err error) {
+	defer func() {
+		if fault := recover(); fault != nil {
+			err = fmt.Errorf("parquet: %v", fault)
+		}
+	}()
+	return do()
+}
+
+// footerHolder is a pass-through writer that buffers the data instead while holding is set.
+type footerHolder struct {
+	to      io.Writer
+	passed  int64
+	holding bool
+	held    bytes.Buffer
+}
+
+func (h *footerHolder) Write(data []byte) (int, error) {
+	if h.holding {
+		return h.held.Write(data)
+	}
+	n, err := h.to.Write(data)
+	h.passed += int64(n)
+	return n, err
+}
+
+// pass writes the buffered data without the page index. The library always writes that index, and marks columns without
+// min/max statistics as empty in it, which would make readers skip pages with matching rows. Row groups are small and
+// have their own statistics, so the index is not needed.
+func (h *footerHolder) pass() error {
+	const tail = 8 // the footer's size, and the magic number PAR1
+	data := h.held.Bytes()
+	if len(data) < tail {
+		return errors.New("parquet: a file without a footer")
+	}
+	size := int64(binary.LittleEndian.Uint32(data[len(data)-tail:]))
+	begin := int64(len(data)-tail) - size // start of the footer
+	if begin < 0 {
+		return errors.New("parquet: a footer that is longer than what was written last")
+	}
+	var meta format.FileMetaData
+	protocol := &thrift.CompactProtocol{}
+	if err := thrift.Unmarshal(protocol, data[begin:begin+size], &meta); err != nil {
+		return err
+	}
+	end := begin // end of the row groups
+	for _, group := range meta.RowGroups {
+		for i := range group.Columns {
+			c := &group.Columns[i]
+			end = min(end, c.ColumnIndexOffset-h.passed, c.OffsetIndexOffset-h.passed)
+			c.ColumnIndexOffset, c.ColumnIndexLength = 0, 0
+			c.OffsetIndexOffset, c.OffsetIndexLength = 0, 0
+		}
+	}
+	if end < 0 {
+		return errors.New("parquet: a page index where none is expected")
+	}
+	footer, err := thrift.Marshal(protocol, &meta)
+	if err != nil {
+		return err
+	}
+	whole := append(bytes.Clone(data[:end]), footer...)
+	whole = binary.LittleEndian.AppendUint32(whole, uint32(len(footer)))
+	_, err = h.to.Write(append(whole, data[len(data)-4:]...))
+	return err
+}
+
+// openFooter reads only the footer of a Parquet file.
+func openFooter(file io.ReaderAt, size int64) (table *parquet.File, err error) {
+	err = guarded(func() (err error) {
+		table, err = parquet.OpenFile(file, size, parquet.ReadBufferSize(64<<10),
+			parquet.SkipMagicBytes(true), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
+		return err
+	})
+	if err == nil && !parquet.EqualNodes(table.Schema(), schema) {
+		err = errors.New("it has other columns than an archive of this version")
+	}
+	return table, err
+}
+
+func (parquetCodec) Chunks(file io.ReaderAt, size int64) (list []Chunk, tail int64, err error) {
+	table, err := openFooter(file, size)
+	if err != nil {
+		return nil, 0, err
+	}
+	var end [8]byte // the footer's size, and the magic number PAR1
+	if _, err := io.ReadFull(io.NewSectionReader(file, size-8, 8), end[:]); err != nil {
+		return nil, 0, err
+	}
+	for _, group := range table.Metadata().RowGroups {
+		low, high := size, int64(0)
+		for i := range group.Columns {
+			c := &group.Columns[i].MetaData
+			begin := cmp.Or(c.DictionaryPageOffset, c.DataPageOffset)
+			low, high = min(low, begin), max(high, begin+c.TotalCompressedSize)
+		}
+		list = append(list, Chunk{Offset: low, Size: high - low})
+	}
+	return list, size - 8 - int64(binary.LittleEndian.Uint32(end[:])), nil
+}
+
+func (parquetCodec) Open(file io.ReaderAt, size int64, n int, _ *Chunk) (r ChunkReader, err error) {
+	table, err := openFooter(file, size)
+	if err != nil {
+		return nil, err
+	}
+	err = guarded(func() error {
+		group := table.RowGroups()[n]
+		r = &groupReader{rows: group.Rows(), size: group.NumRows(), buffer: make([]parquet.Row, batchRows)}
+		return nil
+	})
+	return r, err
+}
+
+type groupReader struct {
+	rows         parquet.Rows
+	size, passed int64
+	buffer, left []parquet.Row
+}
+
+func (r *groupReader) SkipTo(n int64) error {
+	if n == r.passed {
+		return nil
+	}
+	r.passed, r.left = n, nil
+	return guarded(func() error { return r.rows.SeekToRow(n) })
+}
+
+func (r *groupReader) Next() (*wire.Event, error) {
+	if r.passed == r.size {
+		return nil, nil
+	}
+	if len(r.left) == 0 {
+		n, err := readRows(r.rows, r.buffer)
+		if err != nil {
+			return nil, err
+		}
+		r.left = r.buffer[:n]
+	}
+	row := r.left[0].Clone()
+	r.left, r.passed = r.left[1:], r.passed+1
+	return eventOf(row)
+}
+
+func (r *groupReader) Close() { _ = guarded(r.rows.Close) } // the error is irrelevant for an in-memory reader

@@ -1,0 +1,172 @@
+package erase
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+)
+
+// ReceiptSource is a Source that can issue erasure receipts for a closed archive, which the log no longer appends to.
+type ReceiptSource interface {
+	writer.Source
+	// Receipt records a rewritten archive file in the log, and returns the broker's confirmation that an erasure wrote
+	// it (see eventstore.Store.ErasureReceipt). It returns "" if the broker is too old to issue one.
+	Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, error)
+}
+
+type closedSource struct{ ReceiptSource }
+
+func (s closedSource) receipt(ctx context.Context, f *layout.File) (string, error) {
+	receipt, err := s.Receipt(ctx, f.Archived())
+	if err == nil && receipt == "" {
+		err = errors.New("the broker is too old to confirm it: upgrade it")
+	}
+	return receipt, err
+}
+
+// EraseClosed erases messages in a closed archive, and has the log confirm each rewritten file with a receipt.
+func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []eventstore.MessageID, r *Selection) (left Leftovers, err error) {
+	m := w.Manifest
+	recorded, last := newErasures(), m.Last()+1
+	for e, err := range from.Events(ctx, eventstore.MessageErased, 0) {
+		if err = cmp.Or(err, recorded.note(&e)); err != nil {
+			return left, fmt.Errorf("ask which messages were erased: %w", err)
+		}
+		last = max(last, e.Position)
+	}
+	x := newErasures()
+	m.Erasing = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Erasing, ids))))
+	for _, id := range m.Erasing { // m.Erasing is saved with each rewritten file, so an interrupted call can resume
+		x.messages[id] = cmp.Or(recorded.messages[id], last) // use the latest erasure's position if retention has dropped this message's erasure event
+	}
+	if left, err = w.planDropped(ctx, m.Last(), x, m.Erasing, r.erasure(), nil); err != nil {
+		return left, err
+	}
+	source := closedSource{from}
+	if err := w.rewriteAll(ctx, source, x, last, 0); err != nil {
+		return left, err
+	}
+	if w.unapplied.Err() == nil {
+		m.Erasing = nil
+	}
+	left.Unsigned, err = signReceipts(ctx, m, source, w.Dir)
+	return left, cmp.Or(err, w.unapplied.Err())
+}
+
+// signReceipts requests signed replacements for erasure receipts that a broker without a signing key issued. It reports
+// whether the archive has signed checkpoints and still has an unsigned receipt.
+func signReceipts(ctx context.Context, m *layout.Manifest, from closedSource, dir storage.Store) (unsigned bool, err error) {
+	lacks := func(f layout.File) bool { return f.Receipt != "" && !strings.Contains(f.Receipt, "\n\n") }
+	for i := range m.Files {
+		if f := &m.Files[i]; lacks(*f) {
+			if f.Receipt, err = from.receipt(ctx, f); err != nil {
+				return false, err
+			}
+		}
+	}
+	t, _, err := m.Files[len(m.Files)-1].OpenTree(dir)
+	signed := len(t.Segments) > 0 && t.Segments[len(t.Segments)-1].Checkpoint != ""
+	return signed && slices.ContainsFunc(m.Files, lacks), cmp.Or(err, m.Save(dir))
+}
+
+// ErasingLog is the access to a broker's log that an Eraser needs.
+type ErasingLog interface {
+	ReceiptSource
+	ErasingSource
+	// Published visits at least the message.published events at the given ascending positions, including those that
+	// retention has kept. It returns the position from which the log is complete.
+	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
+}
+
+// Plan plans an erasure outside of a broker: it also checks the files, and looks the messages up in the log.
+func (w *Session) Plan(ctx context.Context, log ErasingLog, selection Selection, list bool) (*ErasurePlan, error) {
+	plan, err := Plan(ctx, w.Reader, selection, list)
+	if err != nil {
+		return nil, err
+	}
+	skipping, skipped := layout.SkipDamaged(ctx)
+	err = w.Reader.Read(skipping, func(s *lookup.Snapshot) error {
+		_, err := lookup.VerifyFiles(s, PositionsOf(Targets(plan)))
+		return err
+	})
+	plan.Damaged = joinDamage([]error{plan.Damaged, skipped()})
+	return plan, cmp.Or(err, plan.matchLog(ctx, log))
+}
+
+// ApplyClosed applies a plan to a closed archive, and erases its leftovers in the log.
+func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *ErasurePlan, reason string) (left Leftovers, err error) {
+	if left, err = w.EraseClosed(ctx, log, Targets(plan), &plan.selection); err != nil {
+		return left, err
+	}
+	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.vacant(id) })
+	if w.Manifest.Last() >= plan.match.dropped { // after a restore, the log has other messages at the same offsets
+		left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
+	}
+	return left, cmp.Or(left.erase(ctx, log, "", reason), plan.Damaged)
+}
+
+// ApplyPlan applies a plan to an archive that the log continues. others means that only earlier erasures have failed, which
+// leat archive reports.
+func (w *Session) ApplyPlan(ctx context.Context, log ErasingLog, plan *ErasurePlan, end eventstore.Position, reason string) (_ Leftovers, others bool, err error) {
+	r := &Request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
+	done, err := w.carryOut(ctx, log, []*Request{r})
+	if len(done) > 0 {
+		return r.left, err != nil, nil
+	}
+	return r.left, false, err
+}
+
+// logMatch tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
+// messages for new ones, which must not be erased.
+type logMatch struct {
+	dropped eventstore.Position      // retention has dropped events before this position; missing IDs there count as unused
+	skipped [][2]eventstore.Position // position ranges that restores have skipped
+}
+
+// vacant reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
+// another message.
+func (m *logMatch) vacant(id eventstore.MessageID) bool {
+	p := eventstore.Position(id)
+	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
+}
+
+// matchLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
+func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
+	lost, positions := map[eventstore.Position]*PlannedMessage{}, make([]eventstore.Position, len(plan.Messages))
+	for i := range plan.Messages {
+		positions[i] = eventstore.Position(plan.Messages[i].MessageID)
+		lost[positions[i]] = &plan.Messages[i]
+	}
+	var reused eventstore.Position
+	begin, err := log.Published(ctx, positions, func(e *wire.Event) {
+		if m := lost[e.Position]; m != nil && m.at.Equal(e.At) {
+			delete(lost, e.Position)
+		} else if m != nil {
+			reused = cmp.Or(reused, e.Position)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	plan.match.dropped = min(begin, cmp.Or(reused, begin))
+	missing, err := writer.ReadExtent(ctx, log)
+	if err != nil {
+		return err
+	}
+	plan.match.skipped = missing.Undone
+	for _, m := range lost {
+		m.Lost, m.Foreign = true, m.Foreign || !plan.match.vacant(m.MessageID)
+	}
+	return nil
+}

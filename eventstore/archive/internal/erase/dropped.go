@@ -1,0 +1,215 @@
+package erase
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/erasure"
+	"leat/eventstore/internal/kinds"
+	"leat/eventstore/wire"
+)
+
+// planDropped adds to x the erasure edits for events that exist only in the archive (positions <= dropped), which an
+// erasure in the log cannot see. The edits remove data related to the messages in ids, and other data that matches the
+// selection. r may be nil. Otherwise the search follows and extends its residues, and sets its damage.
+func (w *Session) planDropped(
+	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection, r *Request,
+) (left Leftovers, err error) {
+	if len(w.Manifest.Files) == 0 || dropped < w.Manifest.Files[0].From {
+		return left, nil
+	}
+	s := &study{recorded: x, selection: selection, ids: ids, blocks: map[lookup.Fragment]bool{}}
+	if r != nil {
+		s.residues = r.Residues
+	}
+	damage, err := w.ReadIntact(ctx, s.run)
+	if err != nil {
+		return left, err
+	}
+	if w.unapplied.Add(damage); r != nil {
+		all := map[erasure.Residue]bool{}
+		for _, residue := range append(s.Residues(math.MaxInt64), r.Residues...) {
+			all[residue] = true
+		}
+		r.damage, r.Residues = errors.Join(r.damage, damage), slices.Collect(maps.Keys(all))
+	}
+	plan := s.Plan(nil)
+	x.add(plan.Edits, dropped)
+	left.Sealed = plan.Sealed
+	// If no later event needs an edit, the log has nothing left of these messages but the lanes of their keys.
+	later := dropped >= w.Manifest.Last() || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
+	left.residues = slices.DeleteFunc(s.Residues(dropped), func(r erasure.Residue) bool { return !later && r.Kind != "key" })
+	listed := map[erasure.Key]bool{}
+	for _, m := range s.Messages() {
+		if eventstore.Position(m.ID) > dropped {
+			break
+		}
+		if x.messages[m.ID] == 0 {
+			left.Copies = append(left.Copies, m.ID)
+		}
+		k := erasure.Key{Channel: m.Channel, Name: m.Key}
+		if m.Version > 0 && m.Key != "" && !s.Holds(k) && !listed[k] {
+			left.Keys, listed[k] = append(left.Keys, k), true
+		}
+	}
+	return left, nil
+}
+
+// study searches an archive for data related to the messages being erased. It feeds the relevant blocks of events to an
+// erasure.Subject, in log order. A finding can make other blocks relevant, including earlier ones, so it repeats until
+// no blocks are added.
+type study struct {
+	recorded  *erasures
+	selection erasure.Selection
+	ids       []eventstore.MessageID // in ascending order
+	residues  []erasure.Residue      // links that an earlier attempt has already erased from the messages
+	blocks    map[lookup.Fragment]bool
+	held      []erasure.Key
+
+	// State of the most recent pass.
+	*erasure.Subject
+	requests map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
+	produced map[string]bool        // the streams that have producers
+	claims   []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
+	batched  []eventstore.MessageID // origin IDs of copies that share their stored headers with a message being erased
+}
+
+func (s *study) run(archive *lookup.Snapshot) error {
+	for position, edits := range s.recorded.edits { // schedule data that the log has erased must also be erased everywhere else
+		if slices.ContainsFunc(edits, func(d *erasure.Edit) bool { return d.Op == erasure.OpData }) {
+			if err := lookup.AddBlocks(archive, lookup.Search{Low: position, High: position, May: func(*index.Keys) bool { return true }}, s.blocks); err != nil {
+				return err
+			}
+		}
+	}
+	first := slices.Min(append(PositionsOf(s.ids), math.MaxInt64))
+	arrivals := func(k *index.Keys) bool { return index.HasAny(k.Named, s.ids...) || k.MayDeriveFrom(s.ids) }
+	if err := lookup.AddBlocks(archive, lookup.Search{Low: first, High: archive.Last, May: arrivals}, s.blocks); err != nil {
+		return err
+	}
+	if err := s.pass(archive); err != nil {
+		return err
+	}
+	if err := s.holdKeys(archive); err != nil {
+		return err
+	}
+	for {
+		known := len(s.blocks)
+		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.wants()}, s.blocks); err != nil || len(s.blocks) == known {
+			return err
+		}
+		if err := s.pass(archive); err != nil {
+			return err
+		}
+	}
+}
+
+// wants returns a filter for the files and blocks that may be relevant, given what the last pass found.
+func (s *study) wants() func(*index.Keys) bool {
+	named, streams := slices.Clone(s.batched), map[string]bool{}
+	for _, m := range s.Messages() {
+		if named = append(named, m.ID); s.produced[m.Channel] { // matching messages to producers requires all of the stream's messages in order
+			streams[m.Channel] = true
+		}
+	}
+	slices.Sort(named)
+	slices.Sort(s.claims)
+	traced, produced := index.MayTrace(s.Traces()), index.ChannelKeys(slices.Collect(maps.Keys(streams)))
+	return func(k *index.Keys) bool {
+		return index.HasAny(k.Named, named...) || index.HasAny(k.Arrivals, produced...) || index.HasAny(index.Spans{{k.Earliest, k.Latest}}, s.claims...) || traced(k)
+	}
+}
+
+// pass replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
+// to erase.
+func (s *study) pass(archive *lookup.Snapshot) error {
+	s.Subject, s.requests, s.produced, s.claims, s.batched = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
+	s.Add(s.ids...)
+	for _, r := range s.residues {
+		s.AddResidue(r)
+	}
+	s.ErasedBefore(s.recorded.ids()...)
+	for _, k := range s.held {
+		s.Hold(k)
+	}
+	return lookup.EachIn(archive, s.blocks, s.learn)
+}
+
+func (s *study) learn(e *wire.Event, limited bool) error {
+	switch kind := eventstore.Kind(e.Kind); kind {
+	case eventstore.MessagePublished, eventstore.MessageCopied:
+		id := eventstore.MessageID(e.Position)
+		if kind == eventstore.MessagePublished && eventdata.IsErased(e) {
+			s.ErasedBefore(id)
+		}
+		if s.Has(id) {
+			s.requests[e.Channel] = e.At
+		} else if !e.At.Equal(s.requests[e.Channel]) {
+			delete(s.requests, e.Channel)
+		}
+		if kind == eventstore.MessageCopied && len(e.Headers) > 0 && s.Concerns(e) {
+			s.batched = append(s.batched, e.Origins...)
+		}
+		s.Learn(e, limited)
+		return nil
+	case eventstore.ProducerAdvanced:
+		s.produced[e.Channel] = true
+		if _, blamed := s.requests[e.Channel]; blamed {
+			s.Blame(e)
+		}
+	default:
+	}
+	before := *e
+	changed, err := s.recorded.apply(e, limited)
+	if changed {
+		s.Follow(&before, e)
+	}
+	if e.Kind == string(eventstore.MessageDelivered) && s.Concerns(e) {
+		s.claims = append(s.claims, e.At.UnixMicro())
+	}
+	s.Learn(e, limited)
+	return err
+}
+
+// holdKeys preserves the routing keys that other messages still use. It stops at the first such message, so a common
+// key is cheap.
+func (s *study) holdKeys(archive *lookup.Snapshot) error {
+	open := s.Keys()
+	var terms []index.Term // nil: must be recomputed
+	may := func(k *index.Keys) bool {
+		if terms == nil {
+			terms = []index.Term{}
+			if key := eventdata.OrZero(s.selection.RoutingKey); key != "" && s.selection.Headers == nil {
+				terms = append(terms, index.KeyTerm(key))
+			}
+			for key := range open {
+				terms = append(terms, index.KeyTerm(key.Name))
+			}
+		}
+		return len(k.Arrivals) > 0 && k.MayHaveTerm(terms)
+	}
+	return lookup.Each(archive, lookup.Search{High: archive.Last, May: may}, func(e *wire.Event) (bool, error) {
+		origins := eventdata.OriginsOf(e)
+		if !kinds.Of(eventstore.Kind(e.Kind)).Has(kinds.Arrives) {
+			return true, nil
+		}
+		for i, name := range erasure.KeysOf(e) {
+			k := erasure.Key{Channel: e.Channel, Name: name}
+			erased := s.Has(e.Messages[i]) || i < len(origins) && s.recorded.messages[origins[i]] > 0
+			if !erased && !s.Holds(k) && (open[k] || s.selection.SelectsKey(k)) {
+				s.Hold(k)
+				delete(open, k)
+				s.held, terms = append(s.held, k), nil
+			}
+		}
+		return true, nil
+	})
+}

@@ -1,0 +1,260 @@
+package erase
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/erasure"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// erasures collects the messages and edits recorded in message.erased events.
+type erasures struct {
+	messages map[eventstore.MessageID]eventstore.Position // maps each message to the position of its message.erased event
+	edits    map[eventstore.Position][]*erasure.Edit      // the edits to apply to each event, in order
+}
+
+func newErasures() *erasures {
+	return &erasures{map[eventstore.MessageID]eventstore.Position{}, map[eventstore.Position][]*erasure.Edit{}}
+}
+
+// note adds a message.erased event, and ignores all others.
+func (x *erasures) note(e *wire.Event) error {
+	if e.Kind != string(eventstore.MessageErased) {
+		return nil
+	}
+	for _, id := range e.Messages {
+		x.messages[id] = cmp.Or(x.messages[id], e.Position)
+	}
+	var data struct {
+		Edits []erasure.Edit `json:"edits"`
+	}
+	if len(e.Data) > 0 {
+		if err := json.Unmarshal(e.Data, &data); err != nil {
+			return fmt.Errorf("read the erasure at position %d: %w", e.Position, err)
+		}
+	}
+	x.add(data.Edits, e.Position)
+	return nil
+}
+
+// add collects the given erasure edits, but only for events up to the position upTo.
+func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
+	for i := range edits {
+		for _, position := range edits[i].Events {
+			if position <= upTo {
+				x.edits[position] = append(x.edits[position], &edits[i])
+			}
+		}
+	}
+}
+
+// apply applies the erasures to an event, and reports whether it changed. If limited is true, only the payload and
+// headers are erased, because digests written by an earlier release depend on the other fields.
+func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) {
+	if event := x.messages[eventstore.MessageID(e.Position)]; event > 0 && e.Kind == string(eventstore.MessagePublished) && !eventdata.IsErased(e) {
+		e.Content, changed = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event)), true
+	}
+	edits := x.edits[e.Position]
+	if limited || edits == nil {
+		return changed, nil
+	}
+	before := *e
+	for _, d := range edits {
+		if err := d.Apply(e); err != nil {
+			return false, err
+		}
+	}
+	return changed || !reflect.DeepEqual(before, *e), nil
+}
+
+// ids returns the messages in ascending order.
+func (x *erasures) ids() []eventstore.MessageID { return slices.Sorted(maps.Keys(x.messages)) }
+
+// positions returns the events that may change, in ascending order.
+func (x *erasures) positions() []eventstore.Position {
+	all := slices.AppendSeq(PositionsOf(x.ids()), maps.Keys(x.edits))
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// Leftovers reports what remains after erasing events that exist only in the archive: fields that could not be erased,
+// and related data that is still in the database.
+type Leftovers struct {
+	Sealed []string               // fields that cannot be erased, because an earlier release's digests depend on them
+	Keys   []erasure.Key          // keys of versioned streams whose messages are all erased, but whose versions are still in the log
+	Copies []eventstore.MessageID // copies of the erased messages, whose failures may still be in the statistics
+
+	Unsigned bool // the broker has no signing key, so the archive no longer passes signature verification
+
+	residues []erasure.Residue // they include Keys
+}
+
+// residueSource is an ErasingSource that also follows residues. It returns errors.ErrUnsupported if the broker is too old.
+type residueSource interface {
+	EraseResidues(ctx context.Context, actor, reason string, residues []erasure.Residue) error
+}
+
+// erase erases the leftovers in the log.
+func (left Leftovers) erase(ctx context.Context, log ErasingSource, actor, reason string) error {
+	if source, ok := log.(residueSource); ok {
+		for some := range slices.Chunk(left.residues, 5000) {
+			if err := source.EraseResidues(ctx, actor, reason, some); err == nil {
+				left.Keys = nil
+			} else if !errors.Is(err, errors.ErrUnsupported) {
+				return err
+			}
+		}
+	}
+	return log.Erase(ctx, actor, reason, left.Copies, left.Keys)
+}
+
+// redact rewrites file i by calling edit on its events, and destroys the salts of the replaced values. edit gets
+// limited=true for an event sealed by an earlier release, and may then erase only its payload and headers. The old file
+// is kept until the manifest lists the new one. The log records the new file's digest, and the proofs of erasure for
+// the messages that it no longer has (positions <= dropped).
+func redact(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, i int, last, dropped eventstore.Position,
+	edit func(e *wire.Event, limited bool) (changed bool),
+) error {
+	old := m.Files[i]
+	if err := old.Verify(dir); err != nil {
+		return err
+	}
+	t, open, err := old.OpenTree(dir)
+	if err != nil {
+		return err
+	}
+	var unrecorded []tree.Rewrite
+	f := old
+	f.Erased, f.Receipt = max(last, old.Erased+1), "" // the rewritten file needs a different name
+	f.Writer = m.Writer
+	f.Name = f.WantedName()
+	err = f.Pack(dir, old.Events, func(w io.Writer) error {
+		return old.Each(dir, func(e *wire.Event, line []byte) error {
+			changed, rewrites, err := redactEvent(open, e, edit)
+			if err != nil {
+				return err
+			}
+			if e.Position <= dropped && e.Kind == string(eventstore.MessagePublished) {
+				unrecorded = append(unrecorded, rewrites...)
+			}
+			if line = append(slices.Clip(line), '\n'); changed {
+				line = e.AppendLine(nil)
+			}
+			_, err = w.Write(line)
+			return err
+		})
+	})
+	if err != nil {
+		return err
+	}
+	for i, s := range open {
+		s.SaveSalts()
+		t.Segments[i] = s.Stored
+	}
+	if err := f.SaveTree(dir, &t); err != nil {
+		return err
+	}
+	if err := recordRewrites(ctx, from, unrecorded); err != nil {
+		return err
+	}
+	if closed, ok := from.(closedSource); ok { // get the file's erasure receipt now, so that the archive verifies even if the run stops
+		if f.Receipt, err = closed.receipt(ctx, &f); err != nil {
+			return err
+		}
+	}
+	return writer.Supersede(ctx, m, from, dir, i, &f)
+}
+
+func redactEvent(open tree.Segments, e *wire.Event, edit func(*wire.Event, bool) bool) (changed bool, added []tree.Rewrite, err error) {
+	s, before := open.At(e.Position), *e
+	if !edit(e, s == nil) {
+		return false, nil, nil
+	}
+	if s != nil {
+		if commitments, member := s.Current(&before); member {
+			earlier := len(s.Rewrites)
+			err = s.Redact(commitments, e)
+			added = s.Rewrites[earlier:]
+		}
+	}
+	return true, added, err
+}
+
+// recordRewrites records in the broker's log which fields an erasure rewrote in events that exist only in the archive.
+// Without that record, a Merkle proof cannot disclose the parts of those fields that were not erased, such as a
+// message's cause IDs that were hashed together with an erased dedup ID.
+func recordRewrites(ctx context.Context, from writer.Source, rewrites []tree.Rewrite) error {
+	log, ok := from.(interface {
+		NoteRewrites(ctx context.Context, rewrites json.RawMessage) error
+	})
+	if !ok || len(rewrites) == 0 {
+		return nil
+	}
+	text, err := json.Marshal(rewrites)
+	if err != nil {
+		return err
+	}
+	return log.NoteRewrites(ctx, text)
+}
+
+// PositionsOf returns the positions at which messages were published.
+func PositionsOf(ids []eventstore.MessageID) []eventstore.Position {
+	positions := make([]eventstore.Position, len(ids))
+	for i, id := range ids {
+		positions[i] = eventstore.Position(id)
+	}
+	return positions
+}
+
+// Erased is what an archive records as erased.
+type Erased struct {
+	Messages  map[eventstore.MessageID]time.Time // erased messages with their event times, which distinguish them from another log's
+	Schedules map[eventstore.Position]time.Time  // erased schedule.declared events, with their times
+}
+
+// NewErased returns an empty Erased.
+func NewErased() Erased {
+	return Erased{map[eventstore.MessageID]time.Time{}, map[eventstore.Position]time.Time{}}
+}
+
+// Collect adds what an archive records as erased.
+func Collect(all Erased, s *lookup.Snapshot) error {
+	x := newErasures() // erasures not yet applied to the files
+	note := func(stored *wire.Event) (bool, error) {
+		e := new(*stored)
+		_, err := x.apply(e, false)
+		if eventdata.IsBlank(e) && e.Kind == string(eventstore.MessagePublished) {
+			all.Messages[eventstore.MessageID(e.Position)] = e.At
+		} else if eventdata.IsBlank(e) {
+			all.Schedules[e.Position] = e.At
+		}
+		return true, err
+	}
+	err := lookup.Each(s, lookup.Search{Low: s.Erased + 1, High: s.Last, May: (*index.Keys).MayErase}, func(e *wire.Event) (bool, error) { return true, x.note(e) })
+	for _, p := range x.positions() {
+		if err == nil {
+			err = lookup.Each(s, lookup.Search{Low: p, High: p, May: func(*index.Keys) bool { return true }}, note)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return lookup.Each(s, lookup.Search{High: s.Last, May: func(k *index.Keys) bool { return k.Blanks || !k.Detailed() }}, note)
+}

@@ -1,0 +1,309 @@
+// Package erase plans erasures in an archive, and rewrites its files. Package erasure describes the whole path.
+package erase
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+)
+
+// Selection selects messages as an erasure does: by their ids, or by all other fields that are set.
+type Selection struct {
+	MessageIDs []eventstore.MessageID
+	Channel    string
+	RoutingKey *string
+	Headers    json.RawMessage
+
+	WithEffects bool // also select the messages that the selected ones caused, transitively
+	// To is the last position that a plan searches. Default: the end of the archive.
+	To eventstore.Position `json:"-"`
+}
+
+func (r *Selection) check() error {
+	if err := json.Unmarshal(r.Headers, new(map[string]json.RawMessage)); len(r.Headers) > 0 && err != nil {
+		return fmt.Errorf("read headers: %w", err)
+	}
+	return nil
+}
+
+// erasure converts r to an erasure.Selection, which is used to find matching data outside messages, such as in
+// schedules.
+func (r *Selection) erasure() erasure.Selection {
+	selection := erasure.Selection{RoutingKey: r.RoutingKey, Headers: erasure.ParseHeaders(r.Headers)}
+	if r.Channel != "" {
+		selection.Channels = []string{r.Channel}
+	}
+	return selection
+}
+
+// chooses reports whether a channel and routing key match the selection. It does not check headers.
+func (r *Selection) chooses(channel, key string) bool {
+	return r.MessageIDs == nil && (r.Channel == "" || channel == r.Channel) && (r.RoutingKey == nil || key == *r.RoutingKey)
+}
+
+// ErasurePlan lists the messages that an erasure removes from an archive: the selected ones, their corrections (edited
+// dead letters), their partial copies in forked streams, and the effects of all these (the messages that they caused).
+type ErasurePlan struct {
+	Messages []PlannedMessage // published messages not yet erased, in ascending order
+	// Truncated means that the list of effects (messages caused by the selected ones) is incomplete. That can happen
+	// only if effects are listed without being erased.
+	Truncated bool
+	// Damaged is ArchiveDamaged if the plan leaves out files that may hold further messages, and otherwise nil.
+	Damaged error
+
+	selection Selection
+	selected  []eventstore.MessageID // messages that match the selection, including those already erased
+	reached   []eventstore.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
+	searched  eventstore.Position    // the end of the archive when it was searched
+	match     logMatch
+}
+
+// PlannedMessage is a message of an ErasurePlan.
+type PlannedMessage struct {
+	MessageID eventstore.MessageID
+	Channel   string
+	Effect    bool // caused by a selected message; erased only with Selection.WithEffects
+	Lost      bool // the message is not in the log; only Eraser.Plan sets it
+	Foreign   bool // do not erase this ID in the log: it may be another message's, or another database may have selected it
+
+	at time.Time
+}
+
+// listedEffects is the maximum number of effects (messages caused by the selected ones) in a plan that lists them
+// without erasing them.
+const listedEffects = 10_000
+
+// Plan finds the messages of an erasure. With list, it includes effects that the selection does not erase.
+func Plan(ctx context.Context, r *lookup.Reader, selection Selection, list bool) (plan *ErasurePlan, err error) {
+	if err := selection.check(); err != nil {
+		return nil, err
+	}
+	ctx, skipped := layout.SkipDamaged(ctx)
+	err = r.Read(ctx, func(s *lookup.Snapshot) error {
+		plan = &ErasurePlan{selection: selection}
+		last := min(s.Last, cmp.Or(selection.To, s.Last))
+		if err := plan.extend(s, last, lookup.Interrupted(s), list); err != nil {
+			return err
+		}
+		plan.Damaged = skipped()
+		for i, m := range plan.Messages {
+			_, interrupted := slices.BinarySearch(lookup.Interrupted(s), m.MessageID)
+			plan.Messages[i].Foreign = interrupted || eventstore.Position(m.MessageID) > last
+		}
+		return nil
+	})
+	return plan, err
+}
+
+// Targets returns the messages that the plan erases.
+func Targets(plan *ErasurePlan) (ids []eventstore.MessageID) {
+	for _, m := range plan.Messages {
+		if !m.Effect || plan.selection.WithEffects {
+			ids = append(ids, m.MessageID)
+		}
+	}
+	return ids
+}
+
+// reaches reports whether the plan covers a message, directly or through a related one, even if it is already erased.
+func (plan *ErasurePlan) reaches(id eventstore.MessageID) bool {
+	_, found := slices.BinarySearch(plan.reached, id)
+	return found
+}
+
+// extend adds to the plan the matching messages between the end of its previous search and the position last. It then
+// collects again the selected messages' relatives (corrections, and partial copies in forked streams) and the messages
+// that they caused. For the IDs in the others parameter, it collects only relatives.
+func (plan *ErasurePlan) extend(s *lookup.Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
+	p := &planner{Snapshot: s, found: map[eventstore.MessageID]*PlannedMessage{}}
+	more, err := p.search(&plan.selection, plan.searched+1, last)
+	if err != nil {
+		return err
+	}
+	plan.selected, plan.searched = append(plan.selected, more...), min(last, s.Last)
+	if err := p.add(plan.selected, false); err != nil {
+		return err
+	}
+	for len(p.causes) > 0 && (plan.selection.WithEffects || list) && !plan.Truncated {
+		if err := p.addEffects(last, plan.selection.WithEffects); err != nil {
+			return err
+		}
+		plan.Truncated = !plan.selection.WithEffects && p.effects > listedEffects
+	}
+	if err := p.add(others, false); err != nil {
+		return err
+	}
+	plan.Messages, plan.reached = nil, slices.Sorted(maps.Keys(p.found))
+	for _, id := range plan.reached {
+		if m := p.found[id]; m != nil {
+			plan.Messages = append(plan.Messages, *m)
+		}
+	}
+	return nil
+}
+
+// planner uses the archive's indexes to find the messages of an ErasurePlan.
+type planner struct {
+	*lookup.Snapshot
+	found   map[eventstore.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
+	causes  []eventstore.MessageID                   // messages and copies still to be searched for the messages that they caused
+	effects int
+}
+
+// search returns the origin IDs of the messages between positions low and high that match the selection r.
+func (p *planner) search(r *Selection, low, high eventstore.Position) (origins []eventstore.MessageID, err error) {
+	ids, headers := slices.Sorted(slices.Values(r.MessageIDs)), erasure.ParseHeaders(r.Headers)
+	q := lookup.Search{Low: low, High: high, May: index.MayArrive(r.erasure().Channels, r.RoutingKey)}
+	if r.MessageIDs != nil {
+		q.May = func(k *index.Keys) bool { return len(k.Arrivals) > 0 && index.HasAny(k.Named, ids...) }
+	}
+	err = lookup.Each(p.Snapshot, q, func(e *wire.Event) (bool, error) {
+		all := eventdata.OriginsOf(e)
+		if all == nil || e.Origins != nil && r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil { // skip copies when selecting by headers alone, which already matches the original
+			return true, nil
+		}
+		for i, key := range erasure.KeysOf(e) {
+			if _, named := slices.BinarySearch(ids, e.Messages[i]); i >= len(all) || !named && !r.chooses(e.Channel, key) {
+				continue
+			}
+			origin := e
+			if e.Origins != nil {
+				if origin, err = p.Event(eventstore.Position(all[i])); err != nil {
+					return false, err
+				}
+			}
+			// An erased message has an empty key, but must not match a request for messages without a key.
+			if origin != nil && (r.MessageIDs != nil || !eventdata.IsErased(origin) && headers.Match(origin.Headers)) {
+				origins = append(origins, all[i])
+				lookup.Keep(p.Snapshot, origin.Position)
+			}
+		}
+		return true, nil
+	})
+	return origins, err
+}
+
+// add adds published messages and their relatives: corrections and partial copies in forks.
+func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
+	for {
+		ids = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id eventstore.MessageID) bool {
+			_, known := p.found[id]
+			return known || id == 0
+		})
+		if len(ids) == 0 {
+			return nil
+		}
+		var err error
+		if ids, err = p.addGeneration(ids, effect); err != nil {
+			return err
+		}
+	}
+}
+
+// addGeneration adds a sorted list of new messages to the plan, and returns those directly related to them by a
+// correction or a stream fork.
+func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relatives []eventstore.MessageID, err error) {
+	places := map[erasure.Place][]eventstore.Position{} // events by stream name and offset; several if the name was reused
+	arrive := func(e *wire.Event, i int) {
+		if p.causes = append(p.causes, e.Messages[i]); e.Offset != nil {
+			place := erasure.Place{Channel: e.Channel, Offset: int64(*e.Offset) + int64(i)}
+			places[place] = append(places[place], e.Position)
+		}
+	}
+	for _, id := range ids {
+		e, err := p.Event(eventstore.Position(id))
+		if p.found[id] = nil; err != nil {
+			return nil, err
+		} else if e == nil || e.Kind != string(eventstore.MessagePublished) || len(e.Messages) == 0 {
+			continue
+		}
+		if !eventdata.IsErased(e) {
+			p.found[id] = &PlannedMessage{MessageID: id, Channel: e.Channel, Effect: effect, at: e.At}
+			lookup.Keep(p.Snapshot, e.Position)
+		}
+		arrive(e, 0)
+		relatives = append(relatives, eventdata.CorrectedBy(e))
+	}
+	q := lookup.Search{Low: eventstore.Position(ids[0]), High: p.Last, May: func(k *index.Keys) bool { return k.MayDeriveFrom(ids) }}
+	err = lookup.Each(p.Snapshot, q, func(e *wire.Event) (bool, error) {
+		if _, corrects := slices.BinarySearch(ids, eventdata.CorrectedBy(e)); corrects {
+			relatives = append(relatives, eventstore.MessageID(e.Position))
+		}
+		for i := 0; e.Kind == string(eventstore.MessageCopied) && i < min(len(e.Origins), len(e.Messages)); i++ {
+			if _, copies := slices.BinarySearch(ids, e.Origins[i]); copies {
+				arrive(e, i)
+			}
+		}
+		return true, nil
+	})
+	if err != nil || len(places) == 0 {
+		return relatives, err
+	}
+	parts, err := p.partsOf(places, eventstore.Position(ids[0]))
+	return append(relatives, parts...), err
+}
+
+// partsOf returns the partial copies that Durable Streams forks have made of the messages at the given offsets.
+func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low eventstore.Position) (parts []eventstore.MessageID, err error) {
+	names := map[string]bool{}
+	for place := range places {
+		names[place.Channel] = true
+	}
+	streams := index.ChannelKeys(slices.Collect(maps.Keys(names)))
+	err = lookup.Each(p.Snapshot, lookup.Search{Low: low, High: p.Last, May: func(k *index.Keys) bool { return k.MayFork(streams) }}, func(declared *wire.Event) (bool, error) {
+		fork := eventdata.CutBy(declared)
+		if fork == nil {
+			return true, nil
+		}
+		arrived := places[erasure.Place{Channel: fork.Source, Offset: int64(fork.Offset)}]
+		if arrived == nil {
+			return true, nil
+		}
+		source, err := p.Channel(fork.Source, declared.Position)
+		if err != nil || !slices.ContainsFunc(arrived, func(at eventstore.Position) bool { return source.Declared < at && at < declared.Position }) {
+			return true, err
+		}
+		c, err := p.Channel(declared.Channel, declared.Position)
+		if err != nil {
+			return false, err
+		}
+		return true, p.Arrivals([]string{declared.Channel}, declared.Position, cmp.Or(c.Deleted, p.Last), func(e *wire.Event) (bool, error) {
+			if e.Origins == nil && e.Offset != nil && *e.Offset == fork.Offset {
+				parts = append(parts, eventstore.MessageID(e.Position))
+			}
+			return eventdata.OrZero(e.Offset) < fork.Offset, nil
+		})
+	})
+	return parts, err
+}
+
+// addEffects extends the plan by one level of causation: it adds the messages, up to the position last, that were
+// directly caused by those queued in p.causes. Unless all is true, it fetches only enough to exceed the listing limit,
+// listedEffects.
+func (p *planner) addEffects(last eventstore.Position, all bool) error {
+	limit := listedEffects + 1 + len(p.found) // leave room for results that the plan already contains
+	if all {
+		limit = int(p.Last)
+	}
+	effects, err := p.Effects(p.causes, last, limit)
+	if err != nil {
+		return err
+	}
+	known := len(p.found)
+	p.causes = nil
+	err = p.add(effects, true)
+	p.effects += len(p.found) - known
+	return err
+}

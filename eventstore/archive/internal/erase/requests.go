@@ -1,0 +1,310 @@
+package erase
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+)
+
+// ErasingSource is a Source that can erase data in the log that was found only through the archive.
+type ErasingSource interface {
+	writer.Source
+	// Erase erases messages, which the log may have dropped, and the remaining state of keys that have no messages
+	// left.
+	Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, keys []erasure.Key) error
+}
+
+// Request is an erasure that has yet to reach the archive.
+type Request struct {
+	ID            int64
+	Selection     Selection
+	Last          eventstore.Position // messages after this position are not erased
+	Actor, Reason string
+	Due           bool      // false while the erasure is still running in the log
+	DueAt         time.Time // when the erasure finished in the log; zero if unknown
+	// Selected lists the messages that the erasure in the log matched in the range that retention has compacted or
+	// dropped. A search may no longer find them, because their archive files may lose the key and headers before this
+	// Request is planned.
+	Selected []eventstore.MessageID
+	Residues []erasure.Residue // the keys, offsets and producers of the messages, for the same reason
+
+	plan    *ErasurePlan
+	planned []eventstore.MessageID // the messages to erase, in ascending order
+	left    Leftovers
+	damage  error                                                            // the damaged files that may hold something to erase
+	Save    func(ctx context.Context, selected []eventstore.MessageID) error `db:"-"` // stores these and Residues for the next attempt; may be nil
+}
+
+// ApplyRequests carries out erasures, and returns the ids of those that are complete in all files. There may be some despite an error.
+func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, dir storage.Store, requests []*Request) (done []int64, err error) {
+	if len(requests) == 0 {
+		return nil, nil
+	}
+	w := Locked(m, from, dir)
+	defer w.Close()
+	finished, err := w.carryOut(ctx, from, requests)
+	for _, r := range finished {
+		done = append(done, r.ID)
+	}
+	return done, err
+}
+
+// batch is a group of erasure requests for which each file is rewritten only once:
+//
+//	archive the log ─▶ plan each request ─▶ the log records its messages ─▶ plan the edits ─▶ rewrite
+//
+// The first step brings all effects into the archive, so a single search finds them. The log records a plan before any
+// file changes, because after an interruption that record is the only way to find the messages.
+type batch struct {
+	*Session
+	log      ErasingSource // nil if the source cannot erase; the caller then gets the Leftovers
+	requests []*Request
+	since    eventstore.Position // the archive's last position before this batch archived new events
+	dropped  eventstore.Position
+}
+
+// carryOut executes erasure requests, and returns those that are complete in all files. A failed request does not stop
+// the others. One that may reach into a damaged file is applied to the intact files, and stays pending.
+func (w *Session) carryOut(ctx context.Context, log ErasingSource, requests []*Request) (done []*Request, err error) {
+	b := &batch{Session: w, log: log, requests: requests, since: w.Manifest.Last()}
+	if len(w.Manifest.Files) == 0 { // nothing to erase: the first files will be copied from the already erased log
+		return slices.DeleteFunc(slices.Clone(requests), func(r *Request) bool { return !r.Due }), nil
+	}
+	if err := b.catchUp(ctx); err != nil { // this also rejects another log's archive, whose IDs refer to different messages
+		return nil, err
+	}
+	if b.dropped, err = writer.LastDropped(ctx, log); err != nil {
+		return nil, err
+	}
+	var failures []error
+	for _, r := range requests {
+		if err := b.record(ctx, r); err != nil {
+			if failures = append(failures, err); affectsAllRequests(ctx, err) {
+				return nil, errors.Join(failures...)
+			}
+		} else if r.Due {
+			done = append(done, r)
+		}
+	}
+	if err := b.apply(ctx, done); layout.IsDamage(err) {
+		failures = append(failures, err)
+	} else if err != nil { // after a failed rewrite, only the next run's cleanup can ensure that the old file is gone
+		return nil, errors.Join(append(failures, err)...)
+	}
+	done = slices.DeleteFunc(done, func(r *Request) bool {
+		failures = append(failures, r.damage)
+		return r.damage != nil
+	})
+	if err = joinDamage(failures); err != nil { // verification needs the erasures' events, which a failed run would not archive
+		if failure := b.catchUp(ctx); failure != nil {
+			return nil, errors.Join(err, failure)
+		}
+	}
+	return done, err
+}
+
+// joinDamage is like errors.Join, but names each damaged file once.
+func joinDamage(failures []error) error {
+	var damage layout.DamageList
+	for i, err := range failures {
+		if layout.IsDamage(err) {
+			damage.Add(err)
+			failures[i] = nil
+		}
+	}
+	return errors.Join(append(failures, damage.Err())...)
+}
+
+// affectsAllRequests reports whether an error would also make every other request fail.
+func affectsAllRequests(ctx context.Context, err error) bool {
+	return ctx.Err() != nil || errors.Is(err, storage.ErrUnavailable)
+}
+
+// seal extends the log's hash chain over all committed events. An open transaction would keep later events, including
+// erasures, out of the chain. So seal reads to the end of the log, which waits for that transaction or fails with Busy.
+func (b *batch) seal(ctx context.Context) error {
+	sealed, err := b.log.Seal(ctx)
+	if err == nil {
+		err = b.log.Copy(ctx, io.Discard, sealed+1, 0, false)
+	}
+	if err == nil {
+		_, err = b.log.Seal(ctx)
+	}
+	return err
+}
+
+func (b *batch) catchUp(ctx context.Context) (err error) {
+	if err = b.seal(ctx); err == nil {
+		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir, b.Manifest.LastFormat(), func(_, _ eventstore.Position) {})
+	}
+	return err
+}
+
+// record plans a request, and has the log erase any of its messages that it has not yet recorded as erased.
+func (b *batch) record(ctx context.Context, r *Request) error {
+	if r.plan == nil && b.dropped < b.Manifest.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
+		return nil
+	} else if r.plan == nil {
+		r.plan = &ErasurePlan{selection: r.Selection, selected: r.Selected}
+	}
+	events, _, err := b.pending(ctx, b.since)
+	if err != nil {
+		return err
+	}
+	var inLog []eventstore.MessageID // messages already erased in the log, whose related messages may exist only in the archive
+	recorded := map[eventstore.MessageID]bool{}
+	for i := range events {
+		for _, id := range events[i].Messages {
+			recorded[id] = true
+		}
+		if r.spans(&events[i]) {
+			inLog = append(inLog, events[i].Messages...)
+		}
+	}
+	damage, err := b.ReadIntact(ctx, func(s *lookup.Snapshot) error {
+		if err := r.plan.extend(s, r.Last, inLog, false); err != nil {
+			return fmt.Errorf("find the messages to erase: %w", err)
+		}
+		r.planned = Targets(r.plan)
+		_, err := lookup.VerifyFiles(s, PositionsOf(r.planned))
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	r.damage = errors.Join(r.plan.Damaged, damage)
+	var ids []eventstore.MessageID
+	for _, m := range r.plan.Messages { // skip messages that the erasure still running in the log will erase and count itself
+		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.dropped) {
+			ids = append(ids, m.MessageID)
+		}
+	}
+	return b.eraseInLog(ctx, r, Leftovers{Copies: ids})
+}
+
+// eraseInLog erases messages in the log, and waits until the erasure is visible to readers.
+func (b *batch) eraseInLog(ctx context.Context, r *Request, left Leftovers) error {
+	if len(left.Copies)+len(left.residues) == 0 || b.log == nil {
+		return nil
+	}
+	if err := left.erase(ctx, b.log, r.Actor, r.Reason); err != nil {
+		return err
+	}
+	return b.seal(ctx)
+}
+
+// apply rewrites the intact files for the given requests and for all erasures in the log. It sets the damage of the
+// requests that it cannot complete.
+func (b *batch) apply(ctx context.Context, requests []*Request) error {
+	x := newErasures()
+	rest, last, err := b.addPending(ctx, x, 0)
+	if err != nil {
+		return err
+	}
+	handled := map[eventstore.MessageID]bool{}
+	for _, r := range append(slices.Clip(requests), &Request{Actor: "leat"}) { // the last one takes the messages that no request has planned
+		if i := slices.IndexFunc(r.planned, func(id eventstore.MessageID) bool { return x.messages[id] == 0 }); i >= 0 {
+			return fmt.Errorf("the log has not recorded the erasure of message %d", r.planned[i])
+		}
+		ids := slices.DeleteFunc(slices.Clone(rest), func(id eventstore.MessageID) bool {
+			return r.plan == nil && handled[id] || r.plan != nil && !r.plan.reaches(id)
+		})
+		ids = slices.Compact(slices.Sorted(slices.Values(append(ids, r.planned...))))
+		if len(ids) == 0 && len(requests) > 0 && !slices.Contains(requests, r) {
+			continue
+		}
+		if r.left, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure(), r); err != nil {
+			return err
+		}
+		if err := b.eraseInLog(ctx, r, r.left); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
+			return err
+		}
+		for _, id := range slices.Concat(ids, r.left.Copies) {
+			handled[id] = true
+		}
+	}
+	if rest, last, err = b.addPending(ctx, x, last); err != nil {
+		return err
+	}
+	if rest = slices.DeleteFunc(rest, func(id eventstore.MessageID) bool { return handled[id] }); len(rest) > 0 {
+		slices.Sort(rest)
+		if _, err := b.planDropped(ctx, b.dropped, x, rest, erasure.Selection{}, nil); err != nil {
+			return err
+		}
+	}
+	for _, r := range requests {
+		if r.Save != nil && len(r.Residues)+len(eventdata.OrZero(r.plan).selected) > 0 {
+			if err := r.Save(ctx, eventdata.OrZero(r.plan).selected); err != nil {
+				return err
+			}
+		}
+	}
+	if err := b.rewriteAll(ctx, b.From, x, last, b.dropped); err != nil {
+		return err
+	}
+	return cmp.Or(b.blameUnapplied(ctx, requests), b.advance(last))
+}
+
+// blameUnapplied sets the damage of the requests whose erasures in the log may be among those that a damaged file lacks.
+// These may stem from an earlier attempt at a request, because the log does not record an edit twice.
+func (b *batch) blameUnapplied(ctx context.Context, requests []*Request) error {
+	for _, damage := range b.unapplied.List() {
+		events, _, err := b.pending(ctx, b.since)
+		if err != nil {
+			return err
+		}
+		summary := b.Manifest.Files[slices.IndexFunc(b.Manifest.Files, func(f layout.File) bool { return f.Name == damage.Name })].ReadSummary()
+		for i := range events {
+			x := newErasures()
+			if err := x.note(&events[i]); err != nil {
+				return err
+			}
+			if !slices.ContainsFunc(x.positions(), func(p eventstore.Position) bool { return damage.From <= p && p <= damage.To }) {
+				continue
+			}
+			for _, r := range requests {
+				key := eventdata.OrZero(r.Selection.RoutingKey)
+				if r.owns(&events[i]) || r.Selection.MessageIDs == nil && (key == "" || summary == nil || summary.MayHaveTerm(index.KeyTerms(key))) {
+					r.damage = errors.Join(r.damage, layout.ErrDamaged(damage))
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// addPending adds the erasures after a position that may not be applied to the files yet. It returns their messages, and
+// the last position examined.
+func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
+	events, last, err := b.pending(ctx, b.since)
+	for i := 0; err == nil && i < len(events); i++ {
+		if e := &events[i]; e.Position > after {
+			ids, err = append(ids, e.Messages...), x.note(e)
+		}
+	}
+	return ids, last, err
+}
+
+// spans reports whether a message.erased event was appended while the request was running in the log.
+func (r *Request) spans(e *wire.Event) bool {
+	return e.Position > r.Last && (r.DueAt.IsZero() || !e.At.After(r.DueAt))
+}
+
+// owns reports whether a message.erased event may belong to the request.
+func (r *Request) owns(e *wire.Event) bool {
+	return r.spans(e) || r.plan != nil && slices.ContainsFunc(e.Messages, r.plan.reaches)
+}

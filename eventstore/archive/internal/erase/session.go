@@ -1,0 +1,164 @@
+package erase
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/wire"
+)
+
+// Session holds the state of an erasure run on an archive. Its steps share a cache of downloaded files and their
+// indexes.
+type Session struct {
+	From     writer.Source
+	Dir      storage.Cache
+	Reader   *lookup.Reader
+	Manifest *layout.Manifest // set once the archive is locked
+
+	// The damaged files that may hold something of the erasures that the log has recorded. Those stay pending.
+	unapplied layout.DamageList
+}
+
+// NewSession starts a session that only reads until its Manifest is set.
+func NewSession(from writer.Source, dir storage.Store) *Session {
+	cache := storage.NewCache(dir)
+	return &Session{From: from, Dir: cache, Reader: lookup.NewReader(cache, true)}
+}
+
+// Locked starts an erasure session. The caller holds the archive's lock.
+func Locked(m *layout.Manifest, from writer.Source, dir storage.Store) *Session {
+	w := NewSession(from, dir)
+	w.Manifest = m
+	return w
+}
+
+// Close deletes the downloaded files.
+func (w *Session) Close() { w.Dir.Close() }
+
+// ReadIntact calls use with a snapshot of the session's manifest that skips damaged files. It returns those as damage.
+func (w *Session) ReadIntact(ctx context.Context, use func(*lookup.Snapshot) error) (damage, err error) {
+	ctx, skipped := layout.SkipDamaged(ctx)
+	err = w.Reader.ReadAt(ctx, w.Manifest, use)
+	return skipped(), err
+}
+
+// ApplySelection is like Apply, and also erases what matches a selection in the events that the log has dropped.
+func ApplySelection(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, r *Selection) (_ Leftovers, err error) {
+	b, selected := newBatch(m, from, dir, m.Last()), &Request{Selection: *r}
+	defer b.Close()
+	if b.dropped, err = writer.LastDropped(ctx, from); err == nil {
+		err = b.apply(ctx, []*Request{selected})
+	}
+	return selected.left, err
+}
+
+// Apply applies the erasures of the log to the files of the archive. since is the last position of the
+// archive before this run.
+func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) error {
+	b := newBatch(m, from, dir, since)
+	defer b.Close()
+	events, last, err := b.pending(ctx, since)
+	if err != nil {
+		return err
+	} else if len(events) == 0 {
+		return b.advance(last)
+	}
+	if b.dropped, err = writer.LastDropped(ctx, from); err != nil {
+		return err
+	}
+	return b.apply(ctx, nil)
+}
+
+func newBatch(m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) *batch {
+	log, _ := from.(ErasingSource)
+	return &batch{Session: Locked(m, from, dir), log: log, since: since}
+}
+
+// advance notes that the erasures up to a position are applied, unless a damaged file has prevented that.
+func (w *Session) advance(last eventstore.Position) error {
+	if err := w.unapplied.Err(); err != nil || w.Manifest.Erased == last {
+		return err
+	}
+	w.Manifest.Erased = last
+	return w.Manifest.SaveEnd(w.Dir)
+}
+
+// pending returns the message.erased events that may not be applied to the files yet, and the last position examined.
+// Events after since are read from the log.
+func (w *Session) pending(ctx context.Context, since eventstore.Position) (events []wire.Event, last eventstore.Position, err error) {
+	if last = max(w.Manifest.Last(), w.Manifest.Erased); w.Manifest.Erased < since && len(w.Manifest.Files) > 0 { // an earlier run was interrupted before it applied its erasures
+		err = w.Reader.ReadAt(ctx, w.Manifest, func(s *lookup.Snapshot) error {
+			return lookup.Each(s, lookup.Search{Low: w.Manifest.Erased + 1, High: since, May: (*index.Keys).MayErase}, func(e *wire.Event) (bool, error) {
+				if e.Kind == string(eventstore.MessageErased) {
+					events = append(events, *e)
+				}
+				return true, nil
+			})
+		})
+		if err != nil {
+			return nil, 0, err
+		}
+	}
+	for e, err := range w.From.Events(ctx, eventstore.MessageErased, max(since, w.Manifest.Erased)+1) {
+		if err != nil {
+			return nil, 0, fmt.Errorf("ask which messages were erased: %w", err)
+		}
+		events, last = append(events, e), max(last, e.Position)
+	}
+	return events, last, nil
+}
+
+// rewriteAll rewrites every intact file that the erasures affect, and adds the others to w.unapplied. Once a message's
+// routing key is erased, the key's other occurrences can no longer be found. So it goes from newest to oldest, in case
+// it is interrupted. dropped is the position up to which the log has dropped events.
+func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures, last, dropped eventstore.Position) error {
+	var changed []int
+	damage, err := w.ReadIntact(ctx, func(s *lookup.Snapshot) (err error) {
+		var changing []eventstore.Position
+		for _, p := range x.positions() {
+			if changes, err := x.changes(s, p); err != nil {
+				return fmt.Errorf("erase at position %d: %w", p, err)
+			} else if changes {
+				changing = append(changing, p)
+			}
+		}
+		changed, err = lookup.VerifyFiles(s, changing)
+		return err
+	})
+	w.unapplied.Add(damage)
+	for _, i := range slices.Backward(changed) {
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			break
+		}
+		name := w.Manifest.Files[i].Name
+		err = redact(ctx, w.Manifest, to, w.Dir, i, last, dropped, func(e *wire.Event, limited bool) bool {
+			changed, _ := x.apply(e, limited) // cannot fail: the same call has just succeeded
+			return changed
+		})
+		if err != nil {
+			return fmt.Errorf("erase messages in %s: %w", name, err)
+		}
+	}
+	return err
+}
+
+// changes reports whether the erasures change the event at a position.
+func (x *erasures) changes(s *lookup.Snapshot, p eventstore.Position) (bool, error) {
+	e, err := s.Event(p)
+	if e == nil {
+		return false, err
+	}
+	segments, err := lookup.SegmentsAt(s, p)
+	if err != nil {
+		return false, err
+	}
+	return x.apply(new(*e), segments.At(e.Position) == nil)
+}

@@ -1,0 +1,382 @@
+// Package index summarizes the events of a file, so that a lookup can skip it, or most of its blocks.
+package index
+
+import (
+	"cmp"
+	"hash/crc32"
+	"hash/fnv"
+	"maps"
+	"math/bits"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+)
+
+// Index says which parts of a file a lookup has to read. It has positions, ids, times, the names of channels, and filters
+// of routing keys. An erasure replaces it together with its file.
+type Index struct {
+	Tail     int64         `json:"tail"` // offset of the file's trailer, which contains its nonce
+	Chunks   []codec.Chunk `json:"chunks"`
+	Blocks   []Block       `json:"blocks"`
+	Channels []string      `json:"channels"`
+	Terms    Filter        `json:"terms,omitempty"` // Bloom filter of the whole file, for its summary in the manifest
+}
+
+// Detailed reports whether the index has the optional lookup fields (see the details type), which indexes from older
+// releases lack.
+func (x *Index) Detailed() bool { return len(x.Blocks) == 0 || x.Blocks[0].Detailed() }
+
+// Block is a sequence of consecutive events within a chunk.
+type Block struct {
+	Keys
+	Chunk  int                 `json:"chunk"`
+	Skip   int64               `json:"skip,omitempty"` // number of events that precede the block in its chunk
+	Events int64               `json:"events"`
+	First  eventstore.Position `json:"first"`
+	Last   eventstore.Position `json:"last"`
+}
+
+// AddBlocks divides a chunk's events into index blocks. It also collects their terms (hashed routing keys and cause
+// IDs) in ofFile, until there are too many for a file-level Bloom filter.
+func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]bool, ofFile map[Term]bool) error {
+	b, size, terms := Block{Chunk: n}, 0, map[Term]bool{}
+	for {
+		e, err := events.Next()
+		if err != nil {
+			return err
+		}
+		if e != nil {
+			if b.Events++; b.Events == 1 {
+				b.First = e.Position
+			}
+			b.Last, channels[e.Channel], size = e.Position, true, size+eventdata.Weight(e)
+			b.add(e, terms)
+		}
+		if b.Events > 0 && (e == nil || size >= codec.BlockBytes) {
+			b.shrink(blockSpans)
+			if b.Terms = NewFilter(terms, BlockFilterBits, b.Earliest); len(ofFile) <= FileFilterTerms {
+				maps.Copy(ofFile, terms)
+			}
+			clear(terms)
+			x.Blocks = append(x.Blocks, b)
+			b, size = Block{Chunk: n, Skip: b.Skip + b.Events}, 0
+		}
+		if e == nil {
+			return nil
+		}
+	}
+}
+
+// Summary merges the search keys of all blocks into those of the whole file.
+func (x *Index) Summary() *Keys {
+	all := &Keys{}
+	for i := range x.Blocks {
+		all.merge(&x.Blocks[i].Keys)
+	}
+	all.shrink(fileSpans)
+	all.Terms = x.Terms
+	return all
+}
+
+// Keys summarizes the events of a block or file, so that lookups can skip it. Each set may have false positives, but no
+// false negatives.
+type Keys struct {
+	Earliest int64 `json:"earliest"` // Unix microseconds
+	Latest   int64 `json:"latest"`
+	Named    Spans `json:"named,omitempty"`    // IDs of the messages mentioned, and positions of the events that recorded erasures edit
+	Causes   Spans `json:"causes,omitempty"`   // cause IDs of the published messages
+	Arrivals Spans `json:"arrivals,omitempty"` // name hashes of the channels that got messages
+	Settings Spans `json:"settings,omitempty"` // of those that were declared, altered or deleted, and of "" for a snapshot
+	Trims    Spans `json:"trims,omitempty"`    // name hashes of the streams that were trimmed
+	Details
+}
+
+// Details holds the optional fields of an index summary, which release 1.3.0 neither writes nor reads. They may be
+// missing, so access them only through the methods of the keys type.
+type Details struct {
+	Version  int    `json:"version,omitzero"`
+	Terms    Filter `json:"terms,omitempty"`   // Bloom filter of routing keys and cause IDs
+	Origins  Spans  `json:"origins,omitempty"` // messages that were copied or corrected, or that a schedule has published
+	Forks    Spans  `json:"forks,omitempty"`   // name hashes of the streams that were forked in the middle of a message
+	Streams  Spans  `json:"streams,omitempty"` // name hashes of the streams whose offsets or producers the events refer to
+	Topics   uint   `json:"topics,omitzero"`   // bit set of the event categories that matter to erasures (erasure.Traces.Topics)
+	Erasures bool   `json:"erasures,omitzero"` // there is a message.erased event
+	Blanks   bool   `json:"blanks,omitzero"`   // there is an erased message or schedule
+}
+
+// detailsVersion is the version of the optional index fields in the details struct. Increment it whenever their
+// computation changes, because verification recomputes and compares them.
+const detailsVersion = 1
+
+// Detailed reports whether the optional index fields in details are of the current version, so that lookups can rely on
+// them.
+func (k *Keys) Detailed() bool { return k.Version == detailsVersion }
+
+// MayHaveTerm reports whether the events may have any of the routing keys or causes.
+func (k *Keys) MayHaveTerm(terms []Term) bool {
+	return len(terms) > 0 && (!k.Detailed() || k.Terms.hasAny(terms, k.Earliest))
+}
+
+// MayDeriveFrom reports whether the events may include a copy or correction of any of the sorted ids.
+func (k *Keys) MayDeriveFrom(ids []eventstore.MessageID) bool {
+	if !k.Detailed() {
+		return len(ids) > 0
+	}
+	return HasAny(k.Origins, ids...)
+}
+
+// MayFork reports whether the events may fork one of the streams in the middle of a message.
+func (k *Keys) MayFork(streams []int64) bool {
+	return len(k.Settings) > 0 && (!k.Detailed() || HasAny(k.Forks, streams...))
+}
+
+// MayErase reports whether the events may include a message.erased event.
+func (k *Keys) MayErase() bool { return k.Erasures || !k.Detailed() }
+
+// MayTrace returns an index filter for the files and blocks whose events may involve the routing keys, streams or event
+// categories in t, which an erasure has to examine.
+func MayTrace(t erasure.Traces) func(*Keys) bool {
+	terms, streams := KeyTerms(t.Keys...), ChannelKeys(t.Streams)
+	return func(k *Keys) bool {
+		return !k.Detailed() || k.Topics&t.Topics != 0 || HasAny(k.Streams, streams...) || k.MayHaveTerm(terms)
+	}
+}
+
+// Index summaries store sets of IDs and hashes as ranges. These are the maximum ranges per set for a block and for a
+// file, and the gap below which neighbouring ranges are always merged.
+const (
+	blockSpans = 64
+	fileSpans  = 32
+	leastGap   = 64
+)
+
+// ChannelKey returns the hash of a channel's name.
+func ChannelKey(name string) int64 { return int64(crc32.ChecksumIEEE([]byte(name))) }
+
+// ChannelKeys returns the sorted hashes of the given channel names.
+func ChannelKeys(names []string) []int64 {
+	hashes := make([]int64, len(names))
+	for i, name := range names {
+		hashes[i] = ChannelKey(name)
+	}
+	slices.Sort(hashes)
+	return hashes
+}
+
+// add adds an event to the summary, and its hashed routing keys and causes to terms, from which the caller builds the
+// Bloom filter.
+func (k *Keys) add(e *wire.Event, terms map[Term]bool) {
+	k.addDetails(e, terms)
+	k.addTimes(e.At.UnixMicro(), e.At.UnixMicro())
+	for _, id := range e.Messages {
+		k.Named.add(int64(id), int64(id))
+	}
+	for _, r := range e.Ranges {
+		k.Named.add(int64(r[0]), int64(r[1]))
+	}
+	for _, id := range eventdata.CausesOf(e) {
+		k.Causes.add(int64(id), int64(id))
+		terms[CauseTerm(id)] = true
+	}
+	channel := ChannelKey(e.Channel)
+	switch eventstore.Kind(e.Kind) {
+	case eventstore.MessagePublished, eventstore.MessageCopied:
+		k.Arrivals.add(channel, channel)
+	case eventstore.ChannelDeclared, eventstore.ChannelAltered, eventstore.ChannelDeleted, eventstore.CatalogSnapshot:
+		k.Settings.add(channel, channel)
+	case eventstore.StreamTrimmed:
+		k.Trims.add(channel, channel)
+	case eventstore.LogResealed:
+		for _, r := range eventdata.RecordedRewrites(e) {
+			k.Named.add(int64(r.Position), int64(r.Position))
+		}
+	default:
+	}
+}
+
+func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
+	t := erasure.TracesOf(e)
+	d.Version, d.Topics, d.Erasures = detailsVersion, d.Topics|t.Topics, d.Erasures || e.Kind == string(eventstore.MessageErased)
+	d.Blanks = d.Blanks || eventdata.IsBlank(e)
+	for _, key := range t.Keys {
+		terms[KeyTerm(key)] = true
+	}
+	for _, name := range t.Streams {
+		d.Streams.add(ChannelKey(name), ChannelKey(name))
+	}
+	for _, id := range e.Origins {
+		d.Origins.add(int64(id), int64(id))
+	}
+	if id := cmp.Or(eventdata.CorrectedBy(e), eventdata.ScheduledBy(e)); id != 0 {
+		d.Origins.add(int64(id), int64(id))
+	}
+	if fork := eventdata.CutBy(e); fork != nil {
+		d.Forks.add(ChannelKey(fork.Source), ChannelKey(fork.Source))
+	}
+}
+
+func (k *Keys) addTimes(earliest, latest int64) {
+	k.Earliest, k.Latest = min(cmp.Or(k.Earliest, earliest), earliest), max(k.Latest, latest)
+}
+
+func (k *Keys) sets() []*Spans {
+	return []*Spans{&k.Named, &k.Causes, &k.Arrivals, &k.Settings, &k.Trims, &k.Origins, &k.Forks, &k.Streams}
+}
+
+// merge adds another index summary to k, except for its Bloom filter.
+func (k *Keys) merge(other *Keys) {
+	k.Version, k.Topics, k.Erasures, k.Blanks = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures, k.Blanks || other.Blanks
+	k.addTimes(other.Earliest, other.Latest)
+	more := other.sets()
+	for i, set := range k.sets() {
+		*set = append(*set, *more[i]...)
+	}
+}
+
+func (k *Keys) shrink(most int) {
+	for _, set := range k.sets() {
+		set.shrink(most)
+	}
+}
+
+// Spans is a set of numbers, stored as inclusive ranges. They are sorted after shrink.
+type Spans [][2]int64
+
+func (s *Spans) add(low, high int64) {
+	if n := len(*s) - 1; n >= 0 && low >= (*s)[n][0] && low-(*s)[n][1] <= leastGap {
+		(*s)[n][1] = max((*s)[n][1], high)
+	} else {
+		*s = append(*s, [2]int64{low, high})
+	}
+}
+
+// shrink sorts the ranges, and closes the smallest gaps until there are few enough.
+func (s *Spans) shrink(most int) {
+	slices.SortFunc(*s, func(a, b [2]int64) int { return cmp.Compare(a[0], b[0]) })
+	s.join(leastGap)
+	if len(*s) <= most {
+		return
+	}
+	gaps := make([]int64, len(*s)-1)
+	for i := range gaps {
+		gaps[i] = (*s)[i+1][0] - (*s)[i][1]
+	}
+	slices.Sort(gaps)
+	s.join(gaps[len(gaps)-most])
+}
+
+func (s *Spans) join(gap int64) {
+	var joined Spans
+	for _, r := range *s {
+		if n := len(joined) - 1; n >= 0 && r[0]-joined[n][1] <= gap {
+			joined[n][1] = max(joined[n][1], r[1])
+		} else {
+			joined = append(joined, r)
+		}
+	}
+	*s = joined
+}
+
+// HasAny reports whether the set contains any of the sorted numbers.
+func HasAny[T ~int64](s Spans, numbers ...T) bool {
+	return slices.ContainsFunc(s, func(r [2]int64) bool {
+		i, _ := slices.BinarySearch(numbers, T(r[0]))
+		return i < len(numbers) && int64(numbers[i]) <= r[1]
+	})
+}
+
+// Term is the hash of something that a filter can hold: a routing key, or the id of a cause.
+type Term uint64
+
+// KeyTerm returns the term of a routing key.
+func KeyTerm(key string) Term {
+	sum := fnv.New64a()
+	sum.Write([]byte(key))
+	return Term(mix(sum.Sum64()))
+}
+
+// KeyTerms returns the terms of routing keys.
+func KeyTerms(keys ...string) []Term {
+	terms := make([]Term, len(keys))
+	for i, key := range keys {
+		terms[i] = KeyTerm(key)
+	}
+	return terms
+}
+
+// CauseTerm returns the term of a cause.
+func CauseTerm(id eventstore.MessageID) Term { return Term(mix(uint64(id))) }
+
+// mix is the finalizer of SplitMix64.
+func mix(n uint64) uint64 {
+	n = (n ^ n>>30) * 0xbf58476d1ce4e5b9
+	n = (n ^ n>>27) * 0x94d049bb133111eb
+	return n ^ n>>31
+}
+
+// Bloom filter sizes. A whole file's filter is stored in the manifest, which every reader loads. So it is coarse, and
+// is omitted for a file with many terms.
+const (
+	BlockFilterBits = 20 // bits per term: 1 false positive in 15,000
+	FileFilterBits  = 10 // bits per term: 1 false positive in 120
+	FileFilterTerms = 2048
+)
+
+// Filter is a Bloom filter. Its first byte is the number of probes. An empty one may have any term.
+//
+// Each filter has a seed of its own. Otherwise files with the same keys would all have the same false positives.
+type Filter []byte
+
+// NewFilter returns a Bloom filter of terms.
+func NewFilter(terms map[Term]bool, bitsEach int, seed int64) Filter {
+	f := make(Filter, 2+len(terms)*bitsEach/8)
+	f[0] = byte(bitsEach * 7 / 10) // the optimal number of Bloom filter probes is bits per term times ln 2 (about 7/10)
+	for t := range terms {
+		for probe := range f[0] {
+			at, bit := f.place(t, seed, probe)
+			f[at] |= bit
+		}
+	}
+	return f
+}
+
+func (f Filter) place(t Term, seed int64, probe byte) (at uint64, bit byte) {
+	const gamma = 0x9e3779b97f4a7c15
+	n, _ := bits.Mul64(mix(uint64(t)+uint64(seed)+gamma*uint64(probe)), 8*uint64(len(f)-1))
+	return 1 + n/8, 1 << (n % 8)
+}
+
+func (f Filter) hasAny(terms []Term, seed int64) bool {
+	if len(f) < 2 {
+		return len(terms) > 0
+	}
+	return slices.ContainsFunc(terms, func(t Term) bool {
+		for probe := range f[0] {
+			if at, bit := f.place(t, seed, probe); f[at]&bit == 0 {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// MayArrive returns an index filter for the files and blocks whose events may publish or copy messages with the given
+// routing key into the given channels. A nil argument matches anything.
+func MayArrive(channels []string, key *string) func(*Keys) bool {
+	hashes, terms := ChannelKeys(channels), KeyTerms(eventdata.OrZero(key))
+	return func(k *Keys) bool {
+		return len(k.Arrivals) > 0 && (channels == nil || HasAny(k.Arrivals, hashes...)) && (eventdata.OrZero(key) == "" || k.MayHaveTerm(terms))
+	}
+}
+
+// ForgetDetails reduces the index to the fields that release 1.3.0 wrote.
+func (x *Index) ForgetDetails() {
+	x.Terms = nil
+	for i := range x.Blocks {
+		x.Blocks[i].Details = Details{}
+	}
+}

@@ -1,0 +1,85 @@
+package layout
+
+import (
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/storage"
+)
+
+// meter counts the bytes of manifests and parts that are read and written.
+type meter struct {
+	storage.Store
+	bytes int
+}
+
+func (m *meter) ReadFile(name string) ([]byte, error) {
+	data, err := m.Store.ReadFile(name)
+	m.bytes += len(data)
+	return data, err
+}
+
+func (m *meter) Load(name string) ([]byte, storage.Version, error) {
+	data, err := m.ReadFile(name)
+	return data, "", err
+}
+
+func (m *meter) Swap(name string, data []byte, old storage.Version) (storage.Version, error) {
+	m.bytes += len(data)
+	return m.Store.Swap(name, data, old)
+}
+
+func TestManifestInParts(t *testing.T) {
+	t.Parallel()
+	dir, err := storage.At(t.Context(), t.TempDir())
+	require.NoError(t, err)
+	m := Manifest{Format: manifestFormat, Folds: true}
+	add := func(dir storage.Store, files int) {
+		for range files {
+			f := File{Format: codec.NDJSON, From: m.Last() + 1, To: m.Last() + 10}
+			f.Name = f.WantedName()
+			m.Files = append(m.Files, f)
+		}
+		require.NoError(t, m.SaveEnd(dir))
+	}
+	for range 10 {
+		add(dir, partBytes/300)
+	}
+	require.Len(t, m.Parts, 10)
+
+	measured := &meter{Store: dir}
+	m, err = m.Refresh(measured)
+	require.NoError(t, err)
+	add(measured, 1)
+	require.Less(t, measured.bytes, partBytes/10, "a further file costs less than one of the ten parts")
+
+	// Changing an old manifest entry replaces only the part file that contains it.
+	earlier := m.Parts[3]
+	changed := &m.Files[3*earlier.Files]
+	changed.Erased = eventstore.Position(7)
+	changed.Name = changed.WantedName()
+	require.NoError(t, m.Save(dir))
+	read, err := ReadManifest(dir)
+	require.NoError(t, err)
+	require.Equal(t, m.Files, read.Files)
+	sizes, err := dir.List()
+	require.NoError(t, err)
+	require.Len(t, sizes, 11)
+	require.Empty(t, m.Leftovers(sizes))
+	sizes[earlier.Name] = 1
+	require.Equal(t, []string{earlier.Name}, m.Leftovers(sizes))
+
+	text, err := dir.ReadFile(ManifestName)
+	require.NoError(t, err)
+	require.Contains(t, string(text), partedFormat)
+	require.NoError(t, os.WriteFile(dir.Path(m.Parts[0].Name), []byte("[]"), 0o600))
+	_, err = ReadManifest(dir)
+	require.ErrorContains(t, err, m.Parts[0].Name)
+	require.NoError(t, dir.Remove(m.Parts[0].Name))
+	_, err = ReadManifest(dir)
+	require.ErrorContains(t, err, m.Parts[0].Name)
+}

@@ -1,0 +1,386 @@
+// Package logrows turns archived events back into rows of leat.events, for a restore and for seals over such rows.
+package logrows
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// Survey holds the metadata that a restore collects before loading any event. Above all it maps channel names, which
+// archives use, to the IDs that the log uses.
+type Survey struct {
+	Channels []*Channel            // in the order of their first events
+	byName   map[string][]*Channel // a name may be deleted and declared again
+	strays   map[eventstore.Position]*Channel
+	relays   map[string]*Channel
+
+	// Events that retention kept below this position may belong to any earlier channel of the same name.
+	keptBelow eventstore.Position
+	earlier   map[string][]*Channel
+
+	First   eventstore.Position // the first event that was read
+	Format  int                 // storage format 1 or 2, inferred from the first channel settings; 0: unknown
+	Current eventstore.Position // from this position on, no seal (log digest) uses storage format 1; 0: unknown
+}
+
+// Channel is one incarnation of a channel name, from declaration to deletion.
+type Channel struct {
+	Name     string
+	ID       eventstore.ChannelID
+	Declared eventstore.Position // position of the declaration; 0: before the archive begins
+	First    eventstore.Position
+}
+
+// clues holds the fields of event data from which channel IDs can be inferred.
+type clues struct {
+	ID       eventstore.ChannelID `json:"id"`
+	SourceID eventstore.ChannelID `json:"source_id"`
+	TargetID eventstore.ChannelID `json:"target_id"`
+	Target   string               `json:"target"`
+	Relay    string               `json:"relay"`
+	Audited  *bool                `json:"audited"` // present for every channel since storage format 2
+	Archive  string               `json:"archive"`
+	Table    string               `json:"table"`
+	Rows     json.RawMessage      `json:"rows"`
+}
+
+// NewSurvey reads the events that are not about messages from verified files. The archive is complete from begin on.
+func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begin eventstore.Position, progress func(events int64)) (*Survey, error) {
+	s := &Survey{byName: map[string][]*Channel{}, strays: map[eventstore.Position]*Channel{}, relays: map[string]*Channel{}}
+	if files[0].Kept() {
+		s.keptBelow, s.earlier = begin, map[string][]*Channel{}
+	}
+	whole, next, done := begin == 1, eventstore.Position(1), int64(0)
+	for _, f := range files {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		reader := codec.Of(f.Format)
+		if whole, next = whole && f.From == next, f.To+1; whole && f.Format == codec.NDJSON { // elsewhere, a message may be the only trace of a channel
+			reader = codec.NDJSONCodec{Skip: aboutMessages}
+		}
+		file, err := dir.Open(f.Name, f.Size)
+		if err != nil {
+			return nil, err
+		}
+		err = reader.Read(file, func(e *wire.Event, _ []byte) error { return s.note(e, begin) })
+		if err := errors.Join(err, file.Close()); err != nil {
+			return nil, fmt.Errorf("read %s: %w", f.Name, err)
+		}
+		done += f.Events
+		progress(done)
+	}
+	return s, nil
+}
+
+// aboutMessages reports whether a line is a message event, without parsing it. It relies on the kind preceding any
+// user-supplied text.
+func aboutMessages(line []byte) bool {
+	_, kind, _ := bytes.Cut(line, []byte(`"kind":"`))
+	return bytes.HasPrefix(kind, []byte("message."))
+}
+
+func (s *Survey) note(e *wire.Event, begin eventstore.Position) error {
+	kind := eventstore.Kind(e.Kind)
+	s.First = cmp.Or(s.First, e.Position)
+	own := s.named(e.Channel, e.Position, kind == eventstore.ChannelDeclared)
+	subject, _, _ := strings.Cut(e.Kind, ".")
+	if len(e.Data) == 0 || kind != eventstore.LogRestored && !slices.Contains([]string{"channel", "link", "relay", "catalog"}, subject) {
+		return nil
+	}
+	var data clues
+	if err := json.Unmarshal(e.Data, &data); err != nil {
+		return fmt.Errorf("read the event at position %d: %w", e.Position, err)
+	}
+	switch {
+	case kind == eventstore.ChannelDeclared, kind == eventstore.ChannelAltered:
+		own.ID = cmp.Or(data.ID, own.ID)
+		if data.Audited == nil {
+			s.Format = cmp.Or(s.Format, 1)
+		}
+		s.Format = cmp.Or(s.Format, 2)
+	case subject == "link":
+		own.ID, s.named(data.Target, e.Position, false).ID = data.SourceID, data.TargetID
+	case kind == eventstore.RelayDeclared:
+		s.relays[data.Relay] = own
+	case subject == "relay": // a relay stays bound to a deleted channel, except in storage format 1, which binds by name
+		if c := s.relays[data.Relay]; c != nil && c != own && s.Format != 1 {
+			s.strays[e.Position] = c
+		}
+	case subject == "catalog", data.Archive != "":
+		s.Current = cmp.Or(s.Current, e.Position)
+		if data.Table == "channels" {
+			return s.noteSnapshot(data.Rows, begin, e.Position)
+		}
+	}
+	return nil
+}
+
+// named returns the latest channel with the given name. It adds a new one if the name is unknown or declared is true.
+func (s *Survey) named(name string, position eventstore.Position, declared bool) *Channel {
+	lives := s.byName[name]
+	if !declared && len(lives) > 0 {
+		return lives[len(lives)-1]
+	}
+	c := &Channel{Name: name, First: position}
+	if declared {
+		c.Declared = position
+	}
+	if name != "" {
+		s.byName[name], s.Channels = append(lives, c), append(s.Channels, c)
+	}
+	return c
+}
+
+func (s *Survey) noteSnapshot(page []byte, begin, position eventstore.Position) error {
+	var rows []struct {
+		ID    eventstore.ChannelID `json:"id"`
+		Name  string               `json:"name"`
+		Epoch eventstore.Position  `json:"epoch"`
+	}
+	if err := json.Unmarshal(page, &rows); err != nil {
+		return fmt.Errorf("read the snapshot at position %d: %w", position, err)
+	}
+	for _, row := range rows {
+		s.named(row.Name, position, false)
+		if row.Epoch < s.keptBelow && !slices.ContainsFunc(s.earlier[row.Name], func(c *Channel) bool { return c.ID == row.ID }) {
+			s.earlier[row.Name] = append(s.earlier[row.Name], &Channel{Name: row.Name, ID: row.ID, Declared: row.Epoch})
+		}
+		// Of the channels that had this name before the archive begins, the archived events belong to the last.
+		if c := s.at(row.Name, row.Epoch); c.Declared == row.Epoch || c.Declared == 0 && row.Epoch < begin {
+			c.ID = max(c.ID, row.ID)
+		}
+	}
+	return nil
+}
+
+// at returns the channel that had a name at a position, or nil if the name is unknown.
+func (s *Survey) at(name string, position eventstore.Position) *Channel {
+	lives := s.byName[name]
+	if len(lives) == 0 {
+		return nil
+	}
+	after, _ := slices.BinarySearchFunc(lives, position+1, func(c *Channel, p eventstore.Position) int { return cmp.Compare(c.Declared, p) })
+	return lives[max(after-1, 0)]
+}
+
+// ChannelOf returns the channel of an event. Some events concern one that was deleted long ago.
+func (s *Survey) ChannelOf(e *wire.Event) *Channel {
+	position := e.Position
+	var data struct {
+		Message   eventstore.Position `json:"message"`
+		Republish eventstore.Position `json:"id"`
+		Replay    eventstore.Position `json:"replay"`
+	}
+	switch eventstore.Kind(e.Kind) {
+	case eventstore.MessageErased, eventstore.MessageRouted:
+		if len(e.Messages) > 0 {
+			position = eventstore.Position(e.Messages[0])
+		}
+	case eventstore.AccessRead, eventstore.RepublishResumed, eventstore.RepublishAdvanced, eventstore.RepublishFinished:
+		if json.Unmarshal(e.Data, &data) == nil {
+			position = cmp.Or(data.Message, data.Republish, data.Replay, position)
+		}
+	}
+	var life *Channel
+	for _, c := range s.earlier[e.Channel] {
+		if position < s.keptBelow && c.Declared <= position && (life == nil || c.Declared > life.Declared) {
+			life = c
+		}
+	}
+	return cmp.Or(s.strays[e.Position], life, s.at(e.Channel, position))
+}
+
+// Guess assigns IDs to the channels that no event identifies, as the ID sequence would have done.
+func (s *Survey) Guess() (guessed []eventstore.GuessedChannel) {
+	taken := map[eventstore.ChannelID]bool{0: true}
+	for _, c := range s.Channels {
+		taken[c.ID] = true
+	}
+	var next eventstore.ChannelID
+	for _, c := range slices.SortedStableFunc(slices.Values(s.Channels), func(a, b *Channel) int { return cmp.Compare(a.Declared, b.Declared) }) {
+		if c.ID == 0 {
+			for taken[next] {
+				next++
+			}
+			c.ID, taken[next] = next, true
+			guessed = append(guessed, eventstore.GuessedChannel{ID: c.ID, First: c.First})
+		} else if c.Declared > 0 {
+			next = c.ID
+		}
+	}
+	slices.SortStableFunc(guessed, func(a, b eventstore.GuessedChannel) int { return cmp.Compare(a.First, b.First) })
+	return guessed
+}
+
+// CopySQL loads Rows into the log.
+const CopySQL = `copy leat.events (position, at, delivery, stream_offset, due_at, expires_at, channel_id, kind, priority, routing_key,
+    content_type, actor, headers, message_ids, origin_ids, data, payload, message_ranges) from stdin (format binary)`
+
+// Parts of PostgreSQL's binary COPY format.
+const (
+	CopyHeader     = "PGCOPY\n\xff\r\n\x00\x00\x00\x00\x00\x00\x00\x00\x00"
+	CopyTrailer    = "\xff\xff"
+	copyColumns    = 18
+	postgresEpoch  = 946_684_800_000_000 // 2000-01-01, in Unix microseconds
+	jsonbVersion   = 1
+	lowerInclusive = 2 // flag in PostgreSQL's binary range format
+)
+
+// Rows encodes events as COPY rows for the log. The log's digests distinguish null from empty, so it undoes the
+// defaults that the API fills in.
+type Rows struct{ Data []byte }
+
+// Add appends the row of an event.
+func (r *Rows) Add(e *wire.Event, channel eventstore.ChannelID) {
+	published := e.Kind == string(eventstore.MessagePublished)
+	erased := eventdata.IsErased(e)
+	subject, _, _ := strings.Cut(e.Kind, ".")
+
+	r.Data = binary.BigEndian.AppendUint16(r.Data, copyColumns)
+	r.bigint(true, int64(e.Position))
+	r.time(&e.At)
+	r.bigint(e.Delivery != 0, int64(e.Delivery))
+	r.bigint(e.Offset != nil, int64(eventdata.OrZero(e.Offset)))
+	r.time(e.DueAt)
+	r.time(e.ExpiresAt)
+	if r.field(channel != 0, 4) {
+		r.words(int(channel))
+	}
+	r.text(true, e.Kind)
+	if r.field(e.Priority != nil && (*e.Priority != 0 || !published), 2) {
+		r.Data = binary.BigEndian.AppendUint16(r.Data, uint16(*e.Priority))
+	}
+	r.text(e.RoutingKey != nil, eventdata.OrZero(e.RoutingKey))
+	r.text(published && e.ContentType != wire.ContentJSON, e.ContentType)
+	r.text(e.Actor != "" || subject == "log" || subject == "projection", e.Actor)
+	r.jsonb(len(e.Headers) > 0 && (string(e.Headers) != "{}" || !published), e.Headers)
+	r.ids(!published && (len(e.Messages) > 0 || subject == "message" || subject == "log"), e.Messages)
+	r.ids(len(e.Origins) > 0, e.Origins)
+	r.jsonb(len(e.Data) > 0, e.Data)
+	if r.field(published && !erased, len(e.Bytes())) {
+		r.Data = append(r.Data, e.Bytes()...)
+	}
+	r.ranges(e.Ranges)
+}
+
+// field appends the length of a value or a null, and reports whether the value has to follow.
+func (r *Rows) field(present bool, size int) bool {
+	if !present {
+		size = -1
+	}
+	r.words(size)
+	return present
+}
+
+func (r *Rows) words(words ...int) {
+	for _, word := range words {
+		r.Data = binary.BigEndian.AppendUint32(r.Data, uint32(word))
+	}
+}
+
+func (r *Rows) bigint(present bool, n int64) {
+	if r.field(present, 8) {
+		r.Data = binary.BigEndian.AppendUint64(r.Data, uint64(n))
+	}
+}
+
+func (r *Rows) time(t *time.Time) { r.bigint(t != nil, eventdata.OrZero(t).UnixMicro()-postgresEpoch) }
+
+func (r *Rows) text(present bool, text string) {
+	if r.field(present, len(text)) {
+		r.Data = append(r.Data, text...)
+	}
+}
+
+func (r *Rows) jsonb(present bool, text []byte) {
+	if r.field(present, 1+len(text)) {
+		r.Data = append(append(r.Data, jsonbVersion), text...)
+	}
+}
+
+func (r *Rows) ids(present bool, ids []eventstore.MessageID) {
+	if present && len(ids) == 0 { // PostgreSQL encodes an empty array without dimensions, and the digests depend on that
+		r.words(12, 0, 0, pgtype.Int8OID)
+	} else if r.field(present, 20+12*len(ids)) {
+		r.words(1, 0, pgtype.Int8OID, len(ids), 1) // dimensions, nulls, type, length, lower bound
+		for _, id := range ids {
+			r.bigint(true, int64(id))
+		}
+	}
+}
+
+func (r *Rows) ranges(ranges [][2]eventstore.MessageID) {
+	const size = 1 + 2*12 // bytes per range: one flags byte, and two bounds of 12 bytes each
+	if r.field(len(ranges) > 0, 4+(4+size)*len(ranges)) {
+		r.words(len(ranges))
+		for _, ends := range ranges {
+			r.words(size)
+			r.Data = append(r.Data, lowerInclusive)
+			r.bigint(true, int64(ends[0]))
+			r.bigint(true, int64(ends[1])+1)
+		}
+	}
+}
+
+// Columns splits the buffer, which must hold exactly one binary COPY row, into its column values. NULL becomes nil.
+func (r *Rows) Columns() (values [][]byte) {
+	for rest := r.Data[2:]; len(rest) > 0; {
+		size := int32(binary.BigEndian.Uint32(rest))
+		if rest = rest[4:]; size < 0 {
+			values = append(values, nil)
+		} else {
+			values, rest = append(values, rest[:size]), rest[size:]
+		}
+	}
+	return values
+}
+
+// IdentifyAll assigns the channel IDs that are recorded only in the tree files.
+func (s *Survey) IdentifyAll(dir storage.Store, files []layout.File) error {
+	for i := range files {
+		_, open, err := files[i].OpenTree(dir)
+		if err != nil {
+			return err
+		}
+		for _, c := range s.Channels {
+			if c.ID == 0 {
+				c.ID = ChannelID(open.At(c.First), c.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// ChannelID returns the ID that a Merkle tree segment has for a channel name, or 0 if it has none or several.
+func ChannelID(segment *tree.Segment, name string) (found eventstore.ChannelID) {
+	if segment == nil {
+		return 0
+	}
+	for id, other := range segment.Channels {
+		if other == name && found != 0 {
+			return 0
+		} else if other == name {
+			found = id
+		}
+	}
+	return found
+}

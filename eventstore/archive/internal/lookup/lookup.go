@@ -1,0 +1,351 @@
+package lookup
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/wire"
+)
+
+// Event returns the event at a position, or nil.
+func (s *Snapshot) Event(p eventstore.Position) (*wire.Event, error) {
+	i := s.fileAt(p)
+	if i == len(s.files) || p < s.files[i].From {
+		return nil, nil
+	}
+	x, err := s.index(s.files[i])
+	if err != nil {
+		return nil, err
+	}
+	n, _ := slices.BinarySearchFunc(x.Blocks, p, func(b index.Block, p eventstore.Position) int { return cmp.Compare(b.Last, p) })
+	if n == len(x.Blocks) || p < x.Blocks[n].First {
+		return nil, nil
+	}
+	events, err := s.block(s.files[i], x, n)
+	if at, found := slices.BinarySearchFunc(events, p, func(e *wire.Event, p eventstore.Position) int { return cmp.Compare(e.Position, p) }); found {
+		return events[at], nil
+	}
+	return nil, err
+}
+
+// Naming visits, in order, the events up to a position that refer to any of the messages, once per message. An ID range
+// covers only messages of its event's channel, which the caller has to check.
+func (s *Snapshot) Naming(ids []eventstore.MessageID, high eventstore.Position, visit func(eventstore.MessageID, *wire.Event) (more bool)) error {
+	if ids = slices.Compact(slices.Sorted(slices.Values(ids))); len(ids) == 0 {
+		return nil
+	}
+	q := Search{Low: eventstore.Position(ids[0]), High: high, May: func(k *index.Keys) bool { return index.HasAny(k.Named, ids...) }}
+	return Each(s, q, func(e *wire.Event) (bool, error) {
+		for _, r := range e.Ranges {
+			i, _ := slices.BinarySearch(ids, r[0])
+			for ; i < len(ids) && ids[i] <= r[1]; i++ {
+				if !slices.Contains(e.Messages, ids[i]) && !visit(ids[i], e) {
+					return false, nil
+				}
+			}
+		}
+		for _, id := range e.Messages {
+			if _, wanted := slices.BinarySearch(ids, id); wanted && !visit(id, e) {
+				return false, nil
+			}
+		}
+		return true, nil
+	})
+}
+
+// Effects returns the first messages, up to a position, that were caused by any of the given messages.
+func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Position, limit int) (effects []eventstore.MessageID, err error) {
+	if causes = slices.Sorted(slices.Values(causes)); len(causes) == 0 {
+		return nil, nil
+	}
+	wanted := func(id eventstore.MessageID) bool {
+		_, found := slices.BinarySearch(causes, id)
+		return found
+	}
+	terms := make([]index.Term, len(causes))
+	for i, id := range causes {
+		terms[i] = index.CauseTerm(id)
+	}
+	q := Search{Low: eventstore.Position(causes[0]), High: high, May: func(k *index.Keys) bool { return index.HasAny(k.Causes, causes...) && k.MayHaveTerm(terms) }}
+	err = Each(s, q, func(e *wire.Event) (bool, error) {
+		if slices.ContainsFunc(eventdata.CausesOf(e), wanted) {
+			effects = append(effects, eventstore.MessageID(e.Position))
+		}
+		return len(effects) < limit, nil
+	})
+	return effects, err
+}
+
+// Arrivals visits the events from low to high that publish or copy messages to some channels, in order. nil stands for all channels.
+func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
+	return s.arrivals(channels, nil, low, high, visit)
+}
+
+// LastArrivals visits the most recent events between low and high that publish or copy messages to the given channels.
+// It reads roughly the given number of events (see Window), and returns the position where it started. Given a routing
+// key, it skips most events without that key.
+func (s *Snapshot) LastArrivals(
+	channels []string, key *string, low, high eventstore.Position, events int64, visit func(*wire.Event) (more bool, err error),
+) (eventstore.Position, error) {
+	low, err := s.window(index.MayArrive(channels, key), low, high, events)
+	if err != nil {
+		return 0, err
+	}
+	return low, s.arrivals(channels, key, low, high, visit)
+}
+
+func (s *Snapshot) arrivals(channels []string, key *string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
+	wanted := map[string]bool{}
+	for _, name := range channels {
+		wanted[name] = true
+	}
+	return Each(s, Search{Low: low, High: high, May: index.MayArrive(channels, key)}, func(e *wire.Event) (bool, error) {
+		if eventdata.OriginsOf(e) == nil || channels != nil && !wanted[e.Channel] {
+			return true, nil
+		}
+		return visit(e)
+	})
+}
+
+// FirstSince returns the position of the first event from low to high whose time is at or after at, or high+1 if there
+// is none.
+func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (eventstore.Position, error) {
+	first := max(low, high+1)
+	q := Search{Low: low, High: high, May: func(k *index.Keys) bool { return k.Latest >= at.UnixMicro() }}
+	err := s.eachBlock(q, func(f *indexedFile, x *index.Index, n int) (bool, error) {
+		if b := &x.Blocks[n]; b.First >= low && !time.UnixMicro(b.Earliest).Before(at) { // the index suffices, so the file may be damaged
+			first = b.First
+			return false, nil
+		}
+		events, err := s.block(f, x, n)
+		i := slices.IndexFunc(events, func(e *wire.Event) bool { return e.Position >= low && e.Position <= high && !e.At.Before(at) })
+		if i >= 0 {
+			first = events[i].Position
+		}
+		return i < 0, err
+	})
+	return first, err
+}
+
+// Window returns the position from which a scan for the given channels' messages (see Arrivals) reads roughly the given
+// number of events before it reaches position high. It rounds to whole compressed chunks, which can only be read
+// forwards.
+func (s *Snapshot) Window(channels []string, low, high eventstore.Position, events int64) (eventstore.Position, error) {
+	return s.window(index.MayArrive(channels, nil), low, high, events)
+}
+
+func (s *Snapshot) window(may func(*index.Keys) bool, low, high eventstore.Position, events int64) (eventstore.Position, error) {
+	for _, f := range slices.Backward(s.files[:min(s.fileAt(high)+1, len(s.files))]) {
+		if f.To < low {
+			break
+		}
+		if summary := f.summary.Load(); summary != nil && !may(summary) {
+			continue
+		}
+		x, err := s.index(f)
+		if err != nil {
+			return 0, err
+		}
+		for _, b := range slices.Backward(x.Blocks) {
+			if b.First <= high && may(&b.Keys) {
+				events -= b.Events
+			}
+			if events <= 0 && b.Skip == 0 {
+				return max(low, b.First), nil
+			}
+		}
+	}
+	return low, nil
+}
+
+// ChannelNames returns the names of all channels that were declared or got messages. They are in the order of their first
+// files, so each keeps its place when the archive grows.
+func (s *Snapshot) ChannelNames() (names []string, err error) {
+	listed, hashes := map[string]bool{}, map[int64]bool{}
+	declares := func(r [2]int64) bool { return r[1] != index.ChannelKey("") }
+	// unknown reports whether a range of name hashes may include a channel not seen yet, because it was declared before
+	// the archive begins, or in a skipped file.
+	whole := s.First <= 1
+	unknown := func(r [2]int64) bool { return !whole && (r[0] != r[1] || !hashes[r[0]]) }
+	for _, f := range s.files {
+		if k := f.summary.Load(); k != nil && !slices.ContainsFunc(k.Settings, declares) && !slices.ContainsFunc(k.Arrivals, unknown) {
+			continue
+		}
+		x, err := s.index(f)
+		if err != nil {
+			return nil, err
+		}
+		whole = whole && x.Chunks != nil
+		for _, name := range x.Channels {
+			if !listed[name] {
+				names, listed[name], hashes[index.ChannelKey(name)] = append(names, name), true, true
+			}
+		}
+	}
+	return names, nil
+}
+
+// Forgotten reports whether retention had dropped the history of a message when the archive was begun. The kept events of
+// other messages may still name it.
+func (s *Snapshot) Forgotten(id eventstore.MessageID) (bool, error) {
+	if eventstore.Position(id) >= s.First || len(s.files) == 0 || !s.files[0].Kept() {
+		return false, nil
+	}
+	e, err := s.Event(s.files[0].Seal)
+	var (
+		data struct {
+			Forgotten *string `json:"forgotten"`
+		}
+		ids pgtype.Multirange[pgtype.Range[int64]]
+	)
+	if e == nil || json.Unmarshal(e.Data, &data) != nil || data.Forgotten == nil {
+		return false, err
+	}
+	err = pgtype.NewMap().Scan(pgtype.Int8multirangeOID, pgtype.TextFormatCode, []byte(*data.Forgotten), &ids)
+	return slices.ContainsFunc(ids, func(r pgtype.Range[int64]) bool { return r.Lower <= int64(id) && int64(id) < r.Upper }), s.failed(err)
+}
+
+// End returns the last position up to which the archive has whole transactions, and the time of the log there. The last
+// seal may have fallen between the events of a transaction, such as an ack and the publish that belongs to it.
+func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
+	if len(s.files) == 0 {
+		return s.Last, time.Time{}, nil
+	}
+	f := s.files[len(s.files)-1]
+	x, err := s.index(f)
+	if err != nil {
+		return 0, time.Time{}, err
+	}
+	at := time.UnixMicro(cmp.Or(f.summary.Load(), x.Summary()).Latest)
+	if f.Seal == f.To+1 { // log.sealed directly follows the file, so no transaction continues past its end
+		return s.Last, at, nil
+	}
+	// Step back one second to get before any transaction that the manifest does not list. It omits only those whose
+	// events share one timestamp, and those are short.
+	at = at.Add(-time.Second)
+	end, err := s.FirstSince(at, s.First, s.Last)
+	if err != nil || f.Transactions == "" {
+		return end - 1, at, err
+	}
+	var spans pgtype.Multirange[pgtype.Range[eventstore.Position]]
+	if err := pgtype.NewMap().Scan(pgtype.Int8multirangeOID, pgtype.TextFormatCode, []byte(f.Transactions), &spans); err != nil {
+		return 0, at, s.failed(err)
+	}
+	for _, span := range spans {
+		if span.Lower < end && s.Last < span.Upper {
+			end = span.Lower
+		}
+	}
+	return end - 1, at, nil
+}
+
+// Channel is one incarnation of a channel name, from declaration to deletion, as far as the archive knows it.
+type Channel struct {
+	Kind     string              // "": unknown
+	Declared eventstore.Position // position of the channel's declaration; 0: unknown
+	Deleted  eventstore.Position // position of the channel's deletion; 0: it still exists at the end of the archive
+	Settings []*wire.Event       // its channel.declared and channel.altered events
+
+	firstOffset *eventstore.Offset
+	name        string
+	known       eventstore.Position // earliest position at which the channel is known to have had the name
+}
+
+// Channel returns the channel that had a name at a position.
+func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error) {
+	for _, c := range s.channels[name] {
+		if c.known <= at && (c.Deleted == 0 || at <= c.Deleted) {
+			return c, nil
+		}
+	}
+	c := &Channel{name: name}
+	q := Search{High: at, backwards: true, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey(name)) }}
+	err := Each(s, q, func(e *wire.Event) (bool, error) {
+		if e.Channel == name && e.Kind == string(eventstore.ChannelDeclared) {
+			c.Declared, c.known = e.Position, e.Position
+		}
+		return c.Declared == 0, nil
+	})
+	if err == nil {
+		q.Low, q.High, q.backwards = c.Declared, s.Last, false
+		err = Each(s, q, func(e *wire.Event) (bool, error) { return c.note(e), nil })
+	}
+	if err == nil && c.Declared == 0 {
+		err = s.fromSnapshot(c, at)
+	}
+	s.channels[name] = append(s.channels[name], c)
+	return c, err
+}
+
+// note updates the channel from an event that declares, alters or deletes it, and reports whether the channel still
+// exists.
+func (c *Channel) note(e *wire.Event) bool {
+	var data struct {
+		Kind string `json:"kind"`
+	}
+	switch kind := eventstore.Kind(e.Kind); {
+	case e.Channel != c.name:
+	case kind == eventstore.ChannelDeleted, kind == eventstore.ChannelDeclared && e.Position != c.Declared:
+		c.Deleted = e.Position
+	case (kind == eventstore.ChannelDeclared || kind == eventstore.ChannelAltered) && json.Unmarshal(e.Data, &data) == nil:
+		c.Kind, c.Settings = data.Kind, append(c.Settings, e)
+	}
+	return c.Deleted == 0
+}
+
+// fromSnapshot fills in the details of a channel that was declared before the archive begins. It reads them from the
+// catalog snapshot that retention writes to the log.
+func (s *Snapshot) fromSnapshot(c *Channel, at eventstore.Position) error {
+	var asOf eventstore.Position
+	return Each(s, Search{High: s.Last, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey("")) }}, func(e *wire.Event) (bool, error) {
+		var data struct {
+			AsOf  eventstore.Position `json:"as_of"`
+			Table string              `json:"table"`
+			Rows  []struct {
+				Name, Kind string
+				Epoch      eventstore.Position
+			} `json:"rows"`
+		}
+		if e.Kind != string(eventstore.CatalogSnapshot) || json.Unmarshal(e.Data, &data) != nil || data.Table != "channels" {
+			return true, nil //nolint:nilerr // the pages of other tables have other columns
+		}
+		if asOf != 0 && data.AsOf != asOf {
+			return false, nil
+		}
+		for _, row := range data.Rows {
+			if row.Name == c.name && row.Epoch <= at && row.Epoch >= c.known {
+				c.Kind, c.known, asOf = row.Kind, row.Epoch, data.AsOf
+			}
+		}
+		return true, nil
+	})
+}
+
+// FirstOffset returns the first offset that a stream keeps at the end of the archive.
+func (s *Snapshot) FirstOffset(c *Channel) (eventstore.Offset, error) {
+	if c.firstOffset != nil {
+		return *c.firstOffset, nil
+	}
+	var data struct {
+		First eventstore.Offset `json:"firstOffset"`
+	}
+	q := Search{Low: c.Declared, High: s.Last, backwards: true, May: func(k *index.Keys) bool { return index.HasAny(k.Trims, index.ChannelKey(c.name)) }}
+	if c.Deleted > 0 {
+		q.High = c.Deleted
+	}
+	err := Each(s, q, func(e *wire.Event) (bool, error) {
+		if e.Channel != c.name || e.Kind != string(eventstore.StreamTrimmed) {
+			return true, nil
+		}
+		return false, s.failed(json.Unmarshal(e.Data, &data))
+	})
+	c.firstOffset = &data.First
+	return data.First, err
+}

@@ -1,0 +1,253 @@
+// Package lookup finds events in an archive by its indexes.
+package lookup
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// The maximum number of concurrent lookups per Reader, and how long further ones wait.
+const (
+	readers       = 2
+	readerTimeout = 30 * time.Second
+)
+
+// CachedBlocks is how many index entries a Reader caches between lookups. Each takes a few KiB. Tests lower it.
+var CachedBlocks int64 = 20_000
+
+// maxCachedBlocks limits the cached index entries during a lookup.
+const maxCachedBlocks = 50_000
+
+// Sizes of a Reader's caches of decoded events, compressed chunks and Merkle trees. They speed up proofs of a message
+// flow, which do one lookup per message and mostly read the same data.
+const (
+	keptEventBytes = 32 << 20
+	keptChunkBytes = 32 << 20
+	keptTreeBytes  = 8 << 20
+)
+
+// Reader holds the manifest and the caches that the lookups in an archive share. It is safe for concurrent use.
+type Reader struct {
+	dir     storage.Store
+	slots   chan struct{}
+	Bytes   atomic.Int64 // bytes read so far, for tests and benchmarks
+	indexed atomic.Int64 // number of blocks in the cached indexes
+	erasing bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
+
+	blocks recent[[]*wire.Event]
+	chunks recent[codec.Pieces]
+	trees  recent[[]tree.Stored]
+
+	mu       sync.Mutex // held while the manifest is read
+	manifest layout.Manifest
+	files    []*indexedFile
+	pinned   bool // lookups reuse the loaded manifest instead of rereading it; see Pin
+}
+
+// indexedFile is what a Reader knows of a file.
+type indexedFile struct {
+	layout.File
+	summary atomic.Pointer[index.Keys] // nil: no summary, so the index must be read
+	index   atomic.Pointer[index.Index]
+}
+
+// NewReader returns a reader of an archive. One for an erasure replaces outdated indexes in memory.
+func NewReader(dir storage.Store, erasing bool) *Reader {
+	return &Reader{dir: dir, slots: make(chan struct{}, readers), erasing: erasing}
+}
+
+// Check returns an error unless the archive has events.
+func (r *Reader) Check(ctx context.Context) error {
+	return layout.CheckFilled(r.dir.With(ctx))
+}
+
+// Pin loads the manifest, and makes all later lookups reuse it.
+func (r *Reader) Pin(ctx context.Context) error {
+	s, err := r.snapshot(ctx, true)
+	if err == nil && len(s.files) == 0 {
+		return r.Check(ctx)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.pinned = err == nil
+	return err
+}
+
+// Read calls use with the archive as it is now. If an erasure replaces a file meanwhile, it calls use again.
+func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
+	timeout := time.NewTimer(readerTimeout)
+	defer timeout.Stop()
+	select {
+	case r.slots <- struct{}{}:
+		defer func() { <-r.slots }()
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timeout.C:
+		busy := eventstore.NewError(eventstore.Overloaded, "Too many requests are reading the archive; try again soon.")
+		busy.RetryAfter = time.Second
+		return busy
+	}
+	for tries := 3; ; tries-- {
+		s, err := r.snapshot(ctx, tries < 3)
+		if err != nil {
+			return unreadable(ctx, err)
+		}
+		err = use(s)
+		if s.closeCursor(); err == nil || s.failure == nil {
+			return err
+		}
+		if tries == 1 || !errors.Is(s.failure, fs.ErrNotExist) {
+			return unreadable(ctx, s.failure)
+		}
+	}
+}
+
+func unreadable(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if damage := new(layout.DamageList); damage.Absorb(ctx, err) == nil {
+		return damage.Err()
+	}
+	return eventstore.NewError(eventstore.Internal, "The archive cannot be read: %v.", err)
+}
+
+func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if stale || !r.pinned {
+		m, err := r.manifest.Refresh(r.dir.With(ctx))
+		if err != nil {
+			return nil, err
+		}
+		r.manifest = m
+	}
+	if r.indexed.Load() > CachedBlocks {
+		r.forgetIndexes(r.files)
+		r.forgetEvents()
+	}
+	return r.view(ctx, &r.manifest), nil
+}
+
+// Current returns the manifest that the last lookup has used.
+func (r *Reader) Current() *layout.Manifest {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return new(r.manifest)
+}
+
+func (r *Reader) forgetIndexes(files []*indexedFile) {
+	r.indexed.Store(0)
+	for _, f := range files {
+		f.index.Store(nil) // the summary stays, so later lookups reload only the indexes that they need
+	}
+}
+
+func (r *Reader) forgetEvents() {
+	r.blocks.clear()
+	r.chunks.clear()
+	r.trees.clear()
+}
+
+// ReadAt calls use with the archive as a manifest in memory describes it. The caller is the Reader's only user.
+func (r *Reader) ReadAt(ctx context.Context, m *layout.Manifest, use func(*Snapshot) error) error {
+	s := r.view(ctx, m)
+	defer s.closeCursor()
+	return use(s)
+}
+
+// view returns a Snapshot of the archive for a manifest. The caller holds mu, or is the Reader's only user.
+func (r *Reader) view(ctx context.Context, m *layout.Manifest) *Snapshot {
+	files := make([]*indexedFile, len(m.Files))
+	for i := range m.Files {
+		f := &m.Files[i]
+		if i < len(r.files) && r.files[i].Name == f.Name && r.files[i].SHA256 == f.SHA256 {
+			files[i] = r.files[i]
+			continue
+		}
+		if i < len(r.files) { // the file was replaced, so drop cached events, which may hold erased data
+			r.forgetEvents()
+		}
+		files[i] = &indexedFile{File: *f}
+		files[i].summary.Store(f.ReadSummary())
+	}
+	r.files = files
+	return &Snapshot{
+		First: m.CompleteFrom(), Last: m.Last(), Erased: m.Erased, erasing: m.Erasing,
+		ctx: ctx, dir: countingStore{r.dir.With(ctx), &r.Bytes}, files: files, reader: r, skipped: layout.SkippedIn(ctx),
+		channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
+	}
+}
+
+// countingStore counts the bytes that are read.
+type countingStore struct {
+	storage.Store
+	bytes *atomic.Int64
+}
+
+func (s countingStore) Open(name string, size int64) (storage.File, error) {
+	file, err := s.Store.Open(name, size)
+	if err == nil && size == storage.UnknownSize { // a Merkle tree file, which is read whole
+		s.bytes.Add(file.Size())
+	}
+	return file, err
+}
+
+func (s countingStore) ReadFile(name string) ([]byte, error) {
+	data, err := s.Store.ReadFile(name)
+	s.bytes.Add(int64(len(data)))
+	return data, err
+}
+
+// recent is a size-limited LRU cache. It is safe for concurrent use.
+type recent[T any] struct {
+	mu      sync.Mutex
+	entries []entry[T]
+	bytes   int
+}
+
+type entry[T any] struct {
+	key   Fragment
+	value T
+	bytes int
+}
+
+func (r *recent[T]) get(key Fragment) (value T, found bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i, e := range slices.Backward(r.entries) {
+		if e.key == key {
+			r.entries = append(slices.Delete(r.entries, i, i+1), e)
+			return e.value, true
+		}
+	}
+	return value, false
+}
+
+func (r *recent[T]) put(key Fragment, value T, size, most int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for r.bytes += size; r.bytes > most && len(r.entries) > 0; r.entries = slices.Delete(r.entries, 0, 1) {
+		r.bytes -= r.entries[0].bytes
+	}
+	r.entries = append(r.entries, entry[T]{key, value, size})
+}
+
+func (r *recent[T]) clear() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.entries, r.bytes = nil, 0
+}

@@ -1,0 +1,356 @@
+package lookup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// Snapshot is a consistent view of an archive, for one query. Callers must not modify the events that it returns.
+type Snapshot struct {
+	First, Last eventstore.Position // the range that is archived completely; retention may have kept some earlier events
+	Erased      eventstore.Position // the erasures of the log up to here are applied
+
+	ctx     context.Context //nolint:containedctx // like a transaction, it belongs to one call
+	dir     countingStore
+	files   []*indexedFile
+	reader  *Reader
+	failure error              // the most recent read error
+	skipped *layout.DamageList // nil: a damaged file is an error; see SkipDamaged
+
+	erasing []eventstore.MessageID // messages of an unfinished erasure; see Manifest.Erasing
+
+	cursor   cursor
+	channels map[string][]*Channel
+	trees    map[int]tree.Segments
+}
+
+// Fragment is a block or a chunk of a file.
+type Fragment struct {
+	file *indexedFile
+	n    int
+}
+
+// cursor is the read position in the most recently read chunk. Resuming there avoids decoding the chunk from its start.
+type cursor struct {
+	Fragment
+	events codec.ChunkReader
+	passed int64
+}
+
+// Search describes a scan of archived events: its range of positions, its direction, and a filter on index summaries.
+type Search struct {
+	Low, High eventstore.Position
+	backwards bool
+	May       func(*index.Keys) bool // whether a file or a block may have a wanted event
+}
+
+// Each visits the events in q's position range, skipping the files and blocks whose index summaries q.may rules out.
+func Each(s *Snapshot, q Search, visit func(e *wire.Event) (more bool, err error)) error {
+	return s.eachBlock(q, func(f *indexedFile, x *index.Index, n int) (bool, error) {
+		events, err := s.block(f, x, n)
+		for _, e := range inOrder(events, q.backwards) {
+			if e.Position < q.Low || e.Position > q.High {
+				continue
+			}
+			if more, err := visit(e); err != nil || !more {
+				return false, err
+			}
+		}
+		return true, err
+	})
+}
+
+// eachBlock visits the blocks that may match a search, without reading them.
+func (s *Snapshot) eachBlock(q Search, visit func(f *indexedFile, x *index.Index, n int) (more bool, err error)) error {
+	files := s.files[s.fileAt(q.Low):]
+	files = files[:min(len(files), max(0, s.fileAt(q.High)+1-s.fileAt(q.Low)))]
+	for _, f := range inOrder(files, q.backwards) {
+		if summary := f.summary.Load(); summary != nil && !q.May(summary) {
+			continue
+		}
+		x, err := s.index(f)
+		if err != nil {
+			return err
+		}
+		for n := range inOrder(x.Blocks, q.backwards) {
+			if b := &x.Blocks[n]; b.Last < q.Low || b.First > q.High || !q.May(&b.Keys) {
+				continue
+			}
+			if more, err := visit(f, x, n); err != nil || !more {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func inOrder[T any](list []T, backwards bool) func(func(int, T) bool) {
+	if backwards {
+		return slices.Backward(list)
+	}
+	return slices.All(list)
+}
+
+// fileAt returns the number of the first file that does not end before a position.
+func (s *Snapshot) fileAt(p eventstore.Position) int {
+	i, _ := slices.BinarySearchFunc(s.files, p, func(f *indexedFile, p eventstore.Position) int { return cmp.Compare(f.To, p) })
+	return i
+}
+
+// failed records a read error, so that Reader.Read can tell it from the caller's own errors.
+func (s *Snapshot) failed(err error) error {
+	if err != nil {
+		s.failure = err
+	}
+	return err
+}
+
+// skip returns nil if the snapshot may go on after a read error in a file, and otherwise records and returns the error.
+func (s *Snapshot) skip(f *indexedFile, failure error) error {
+	if failure = f.Blame(failure); s.skipped == nil {
+		return s.failed(failure)
+	}
+	if errors.Is(failure, fs.ErrNotExist) && s.skipped.Of(&f.File) == nil { // an erasure may have replaced the file, which is no damage
+		m, err := layout.ReadManifest(s.dir)
+		if err != nil || !slices.ContainsFunc(m.Files, func(listed layout.File) bool { return listed.Name == f.Name }) {
+			return s.failed(cmp.Or(err, failure))
+		}
+	}
+	return s.failed(s.skipped.Absorb(s.ctx, failure))
+}
+
+// index returns the index of a file. That of a skipped file is empty.
+func (s *Snapshot) index(f *indexedFile) (*index.Index, error) {
+	if x := f.index.Load(); x != nil {
+		return x, nil
+	}
+	x, err := f.ReadIndex(s.dir)
+	if err = cmp.Or(err, s.ctx.Err()); err == nil && (x == nil || s.reader.erasing && !x.Detailed()) {
+		if s.skipped != nil && s.skipped.Of(&f.File) != nil { // do not download a damaged file for each lookup
+			return &index.Index{}, nil
+		}
+		s.dir.bytes.Add(f.Size)
+		err = f.WithVerified(s.dir, func(file io.ReaderAt) (err error) {
+			if x, err = f.BuildIndex(file); err != nil {
+				return fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err)
+			}
+			return nil
+		})
+	}
+	if err != nil {
+		return &index.Index{}, s.skip(f, err)
+	}
+	if s.reader.indexed.Load() > maxCachedBlocks {
+		s.reader.forgetIndexes(s.files)
+	}
+	if known := f.summary.Load(); known == nil || !known.Detailed() {
+		f.summary.Store(x.Summary()) // stored first, so that any reader that sees the index also sees a summary
+	}
+	f.index.Store(x)
+	s.reader.indexed.Add(int64(len(x.Blocks)))
+	return x, nil
+}
+
+func (s *Snapshot) block(f *indexedFile, x *index.Index, n int) ([]*wire.Event, error) {
+	if events, found := s.reader.blocks.get(Fragment{f, n}); found || n >= len(x.Blocks) {
+		return events, nil
+	}
+	b, c := &x.Blocks[n], &s.cursor
+	if c.Fragment != (Fragment{f, b.Chunk}) || c.passed > b.Skip {
+		if err := s.openCursor(f, x, b.Chunk); err != nil {
+			return nil, s.skip(f, err)
+		}
+	}
+	var (
+		events []*wire.Event
+		size   int
+	)
+	err := cmp.Or(s.ctx.Err(), c.events.SkipTo(b.Skip))
+	for c.passed = b.Skip; err == nil && c.passed < b.Skip+b.Events; c.passed++ {
+		var e *wire.Event
+		if e, err = c.events.Next(); e == nil {
+			err = cmp.Or(err, io.ErrUnexpectedEOF)
+			break
+		}
+		e.Kind = eventdata.CurrentKind(e)
+		events, size = append(events, e), size+eventdata.Weight(e)
+	}
+	if err != nil {
+		s.closeCursor()
+		return nil, s.skip(f, fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err))
+	}
+	s.reader.blocks.put(Fragment{f, n}, events, size, keptEventBytes)
+	return events, nil
+}
+
+func (s *Snapshot) openCursor(f *indexedFile, x *index.Index, n int) error {
+	s.closeCursor()
+	data, err := s.chunk(f, x, n)
+	if err != nil {
+		return err
+	}
+	events, err := codec.Of(f.Format).Open(data, f.Size, n, &x.Chunks[n])
+	if err != nil {
+		return fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err)
+	}
+	s.cursor = cursor{Fragment: Fragment{f, n}, events: events}
+	return nil
+}
+
+func (s *Snapshot) closeCursor() {
+	if s.cursor.events != nil {
+		s.cursor.events.Close()
+	}
+	s.cursor = cursor{}
+}
+
+// chunk reads a chunk with the tail of its file, and verifies both.
+func (s *Snapshot) chunk(f *indexedFile, x *index.Index, n int) (codec.Pieces, error) {
+	if data, found := s.reader.chunks.get(Fragment{f, n}); found {
+		return data, nil
+	}
+	c := &x.Chunks[n]
+	tail, found := s.reader.chunks.get(Fragment{f, -1})
+	if !found {
+		data, err := s.readRange(f, x.Tail, f.Size-x.Tail)
+		if err != nil {
+			return nil, err
+		}
+		tail = codec.Pieces{x.Tail: data}
+		s.reader.chunks.put(Fragment{f, -1}, tail, len(data), keptChunkBytes)
+	}
+	body, err := s.readRange(f, c.Offset, c.Size)
+	if err != nil {
+		return nil, err
+	}
+	if sum, err := layout.ChunkSum(tail[x.Tail], bytes.NewReader(body)); err != nil || !bytes.Equal(sum, c.Sum) {
+		return nil, fmt.Errorf("%s %w", s.dir.Path(f.Name), layout.ErrDigest)
+	}
+	data := codec.Pieces{c.Offset: body, x.Tail: tail[x.Tail]}
+	s.reader.chunks.put(Fragment{f, n}, data, len(body), keptChunkBytes)
+	return data, nil
+}
+
+func (s *Snapshot) readRange(f *indexedFile, offset, size int64) ([]byte, error) {
+	file, err := s.dir.Open(f.Name, f.Size)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	if file.Size() != f.Size {
+		return nil, fmt.Errorf("%s %w", s.dir.Path(f.Name), layout.ErrDigest)
+	}
+	data := make([]byte, size)
+	s.dir.bytes.Add(size)
+	if _, err := io.ReadFull(io.NewSectionReader(file, offset, size), data); err != nil {
+		return nil, fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err)
+	}
+	return data, nil
+}
+
+// Unapplied returns the messages whose erasure the archive records, although an interrupted run has not rewritten their files.
+func Unapplied(s *Snapshot) (map[eventstore.MessageID]bool, error) {
+	defer func(list *layout.DamageList) { s.skipped = list }(s.skipped)
+	s.skipped = nil // a skipped erasure would expose its messages
+	erased := map[eventstore.MessageID]bool{}
+	for _, id := range s.erasing {
+		erased[id] = true
+	}
+	err := Each(s, Search{Low: s.Erased + 1, High: s.Last, May: func(k *index.Keys) bool { return len(k.Named) > 0 }}, func(e *wire.Event) (bool, error) {
+		if e.Kind == string(eventstore.MessageErased) {
+			for _, id := range e.Messages {
+				erased[id] = true
+			}
+		}
+		return true, nil
+	})
+	return erased, err
+}
+
+// Keep keeps the file that contains a position in the cache, because the erasure will need it again.
+func Keep(s *Snapshot, p eventstore.Position) {
+	if cache, ok := s.dir.Store.(storage.Cache); ok {
+		cache.Keep(s.files[s.fileAt(p)].Name)
+	}
+}
+
+// VerifyFiles checks the files that contain the given sorted positions, and returns the numbers of the intact ones.
+func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, err error) {
+	for i, f := range s.files {
+		if n, _ := slices.BinarySearch(positions, f.From); n == len(positions) || positions[n] > f.To {
+			continue
+		}
+		err := s.skip(f, f.Verify(s.dir))
+		if Keep(s, f.From); err == nil {
+			_, err = sealed{s}.segments(i)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("erase messages in %s: %w", f.Name, err)
+		} else if s.skipped == nil || s.skipped.Of(&f.File) == nil {
+			intact = append(intact, i)
+		}
+	}
+	return intact, nil
+}
+
+// Interrupted returns the messages of an unfinished erasure in a closed archive.
+func Interrupted(s *Snapshot) []eventstore.MessageID { return s.erasing }
+
+// AddBlocks adds the blocks that may match a search to a set, without reading them.
+func AddBlocks(s *Snapshot, q Search, set map[Fragment]bool) error {
+	return s.eachBlock(q, func(f *indexedFile, _ *index.Index, n int) (bool, error) {
+		set[Fragment{f, n}] = true
+		return true, nil
+	})
+}
+
+// EachIn visits the events of a set of blocks in log order. limited means that an earlier release has sealed the event.
+func EachIn(s *Snapshot, set map[Fragment]bool, visit func(e *wire.Event, limited bool) error) error {
+	inLogOrder := func(a, b Fragment) int { return cmp.Or(cmp.Compare(a.file.From, b.file.From), cmp.Compare(a.n, b.n)) }
+	for _, b := range slices.SortedFunc(maps.Keys(set), inLogOrder) {
+		x, err := s.index(b.file)
+		if err != nil {
+			return err
+		}
+		events, err := s.block(b.file, x, b.n)
+		if err != nil {
+			return err
+		}
+		Keep(s, b.file.From)
+		segments, err := SegmentsAt(s, b.file.From)
+		for i := 0; err == nil && i < len(events); i++ {
+			err = visit(new(*events[i]), segments.At(events[i].Position) == nil)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Declarations returns when the archive's channels were declared: all of them, or only those of the first such event.
+func Declarations(s *Snapshot, all bool) (map[int64]bool, error) {
+	declared := map[int64]bool{}
+	return declared, Each(s, Search{High: s.Last, May: func(k *index.Keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
+		for _, at := range eventdata.DeclarationsOf(e) {
+			declared[at] = true
+		}
+		return all || len(declared) == 0, nil
+	})
+}

@@ -1,0 +1,127 @@
+package verify
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"leat/eventstore"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// records collects an archive's bookkeeping events: rewrites, archived ranges, retention and restores.
+type records struct {
+	chain    eventstore.OfflineChain
+	erasures tree.Erasures
+	recorded map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
+	archived map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
+	noted    map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
+	drops    map[eventstore.Position]drop
+	dropped  eventstore.Position      // the end of what retention has dropped
+	restored eventstore.Position      // the last log.restored event
+	Missing  [][2]eventstore.Position // what restores have gone on without
+}
+
+// drop is the data of a log.dropped event.
+type drop struct {
+	To   eventstore.Position `json:"to"`
+	Kept []eventstore.Block  `json:"kept"`
+}
+
+func newRecords() records {
+	return records{
+		recorded: map[tree.Rewrite]bool{}, archived: map[eventstore.Digest]eventstore.ArchivedRange{},
+		noted: map[eventstore.Position]bool{}, drops: map[eventstore.Position]drop{},
+	}
+}
+
+func (r *records) note(e *wire.Event) (err error) {
+	switch eventstore.Kind(e.Kind) {
+	case eventstore.LogArchived:
+		var file eventstore.ArchivedRange
+		err = json.Unmarshal(e.Data, &file)
+		r.archived[file.SHA256], r.noted[file.To] = file, r.noted[file.To] || file.Erased > 0
+	case eventstore.LogResealed:
+		var data tree.Resealed
+		err = json.Unmarshal(e.Data, &data)
+		for _, rewrite := range data.Rewrites {
+			r.recorded[rewrite] = true
+		}
+	case eventstore.LogDropped:
+		var d drop
+		if err = json.Unmarshal(e.Data, &d); d.To < e.Position {
+			r.drops[e.Position], r.dropped = d, max(r.dropped, d.To)
+		}
+	case eventstore.LogRestored:
+		var data struct {
+			Missing [][2]eventstore.Position `json:"missing"`
+		}
+		err = json.Unmarshal(e.Data, &data)
+		if r.restored = e.Position; data.Missing != nil { // it repeats the gaps of earlier restores
+			r.Missing = data.Missing
+		}
+	default:
+		r.erasures.Note(e)
+		err = r.chain.Note(e)
+	}
+	return err
+}
+
+// checkReceipts accepts the broker's erasure receipt for a file in place of the erasure events. An archive lacks those
+// if the log no longer appends to it.
+func (v *Verifier) checkReceipts(context.Context) error {
+	for i := range v.manifest.Files {
+		f := &v.manifest.Files[i]
+		if f.Receipt == "" {
+			continue
+		}
+		if err := v.Keys.CheckReceipt(f.Receipt, f.SHA256); err != nil {
+			return v.changed(i, "%w", err)
+		}
+		if v.Keys == nil {
+			v.Result.UncheckedReceipts = append(v.Result.UncheckedReceipts, f.Name)
+		}
+		if v.archived[f.SHA256] = f.Archived(); v.Checkpoint != nil {
+			*v.Result.ErasuresSince++
+		}
+	}
+	return nil
+}
+
+// mayLackErasure reports whether a rewritten field may legitimately have no matching erasure event in the archive. A
+// restore may have undone that event, or retention may have dropped it before archiving began. Also, edits to events
+// that the log had already dropped are listed in no erasure event, and carry no reference to one.
+func (v *Verifier) mayLackErasure(c *tree.Claim) bool {
+	return c.Position <= v.restored || c.Position <= v.dropped && c.Marker < v.Result.From
+}
+
+// checkClaims verifies that a recorded erasure justifies every rewritten field in the archive. If the new value cannot
+// be derived from the erasure alone, the log must also have recorded that value or the rewritten file's checksum,
+// because the archive hashes rewritten fields with its own salts.
+func (v *Verifier) checkClaims(context.Context) error {
+	for i := range v.manifest.Files {
+		f, claims := &v.manifest.Files[i], v.claims[i]
+		for n := range claims {
+			c := &claims[n]
+			if n == 0 || claims[n-1].Position != c.Position {
+				v.Result.Erased++
+			}
+			accounted, confirmed := v.erasures.Account(c) > 0, v.recorded[c.Rewrite] || v.archived[f.SHA256].Erased > 0
+			switch {
+			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
+			case c.Position < v.damagedTo: // the erasure's events may be in a damaged file
+			case (accounted || c.Marker == 0) && f.Kept() && f.Erased > 0 && !v.noted[f.To]:
+				v.unproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
+			case accounted:
+				v.Doubt = c.Position
+				return fmt.Errorf("%s has a rewritten %s in event %d that the log does not confirm: it was changed, or leat archive has to run again",
+					f.Name, c.Field, c.Position)
+			default:
+				v.Doubt = c.Position
+				return fmt.Errorf("%s was changed, or leat archive has to run again: %w", f.Name, c.Unaccounted())
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,264 @@
+package writer
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/wire"
+)
+
+// Swept lists the problems that a sweep found.
+type Swept struct {
+	Incomplete []string // listed files that are missing or truncated
+	// Reports an unlisted file that was kept because the listed files with its events are damaged. Erasures do not
+	// reach it.
+	Spared error
+}
+
+// Sweep fences off earlier writers, and removes what a killed run left behind: unfinished files, and files that the
+// manifest does not list. The manifest may be older than the files, so a file is deleted only if its events exist
+// elsewhere. from may be nil.
+func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store) (found Swept, err error) {
+	sizes, err := dir.List() // list before fencing off earlier writers, so none of these files can join the manifest later
+	if err != nil {
+		return found, err
+	}
+	found.Incomplete = m.Incomplete(sizes)
+	left := m.Leftovers(sizes)
+	_, known := sizes[layout.ManifestName]
+	if i := slices.IndexFunc(left, func(name string) bool { return !layout.IsTemporary(name) }); !known && i >= 0 {
+		return found, fmt.Errorf("%s has %s, but no %s: put it back, or archive into another folder", dir, left[i], layout.ManifestName)
+	}
+	for _, name := range slices.Clone(left) {
+		f, finished := layout.ParseName(name)
+		if !finished {
+			continue
+		}
+		f.Size = sizes[name]
+		switch redundant, err := redundant(ctx, m, from, dir, &f); {
+		case err != nil:
+			return found, err
+		case redundant:
+			continue
+		case from == nil: // no log to compare with: keep the unlisted file until the archiver's next run
+		case f.To > m.Last():
+			return found, fmt.Errorf("%s does not list %s, whose events the log does not have: put back the newest %[1]s, or move that file away",
+				layout.ManifestName, dir.Path(name))
+		default:
+			found.Spared = fmt.Errorf("%s does not list %s, but a damaged file with the same events: put back that file or the newest %[1]s",
+				layout.ManifestName, dir.Path(name))
+		}
+		left = slices.DeleteFunc(left, func(other string) bool { return strings.HasPrefix(other, name) || layout.IsPart(other) })
+	}
+	if err := m.Fence(dir, !known); err != nil {
+		return found, err
+	}
+	for _, name := range left {
+		err = cmp.Or(dir.Remove(name), err)
+	}
+	return found, err
+}
+
+// redundant reports whether intact files of the manifest, or the log, have all events of an unlisted file.
+func redundant(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, f *layout.File) (bool, error) {
+	listed := f.To <= m.Last() && f.From >= m.CompleteFrom() ||
+		slices.ContainsFunc(m.Files, func(other layout.File) bool { return other.From == f.From && other.To == f.To })
+	for i := 0; listed && i < len(m.Files); i++ {
+		if other := &m.Files[i]; other.From <= f.To && other.To >= f.From {
+			damage, err := other.Inspect(ctx, dir)
+			if err != nil {
+				return false, err
+			}
+			listed = damage == nil
+		}
+	}
+	if listed || from == nil {
+		return listed, nil
+	}
+	log, err := ReadExtent(ctx, from)
+	if err == nil {
+		_, err = VerifyPage(ctx, from, m.End())
+	}
+	if err != nil || slices.ContainsFunc(log.Undone, func(gap [2]eventstore.Position) bool { return f.From <= gap[1] && f.To >= gap[0] }) {
+		return false, err
+	}
+	if f.From > log.dropped || f.To > log.dropped {
+		return f.From > log.dropped, nil
+	}
+	// The file lies in the dropped range, so it may hold the events that retention preserved, with which a new archive
+	// begins. It is redundant if the log still has the same number of events in that range.
+	kept := &layout.Counter{To: io.Discard}
+	if err := from.Copy(ctx, kept, f.From, f.To, true); err != nil {
+		return false, err
+	}
+	f.Events = kept.Lines
+	return f.Each(dir, func(*wire.Event, []byte) error { return nil }) == nil, nil
+}
+
+// Extent describes which events are missing from a log.
+type Extent struct {
+	dropped   eventstore.Position      // retention has dropped events up to here
+	droppedAt eventstore.Position      // position of the log.dropped event that records the drop
+	Undone    [][2]eventstore.Position // ranges undone by restores, with their first and last position
+}
+
+// ReadExtent asks a log which events it lacks.
+func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
+	begins := map[eventstore.ChainPoint]Extent{{}: {}} // the dropped range for each possible start of the hash chain; map keys omit the digest
+	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogRestored} {
+		for e, err := range from.Events(ctx, kind, 0) {
+			var data struct {
+				To           eventstore.Position `json:"to"`
+				LastPosition eventstore.Position `json:"lastPosition"`
+				Digest       string              `json:"digest"`
+			}
+			if err != nil {
+				return x, fmt.Errorf("ask which events the log has: %w", err)
+			}
+			// Ignore the decoding error for log.restored: its "to" field is an object, which Unmarshal skips. If
+			// lastPosition is missing, all earlier events count as undone, which is the safe assumption.
+			if err := json.Unmarshal(e.Data, &data); kind == eventstore.LogRestored {
+				x.Undone = append(x.Undone, [2]eventstore.Position{data.LastPosition + 1, e.Position - 1})
+				continue
+			} else if err != nil {
+				return x, fmt.Errorf("read the event at position %d: %w", e.Position, err)
+			}
+			x.dropped, x.droppedAt = data.To, e.Position
+			begins[eventstore.ChainPoint{Seal: e.Position}] = x // where the hash chain starts if retention has kept some events
+			if data.Digest == "" {
+				data.To = 0 // the log had no hash chain yet when these events were dropped
+			}
+			begins[eventstore.ChainPoint{To: data.To}] = x
+		}
+	}
+	if x.dropped == 0 || len(x.Undone) == 0 || x.Undone[len(x.Undone)-1][1] < x.droppedAt {
+		return x, nil
+	}
+	// Ask the log where it really begins. A restore from an archive brings dropped events back, which can undo some or
+	// all of the log.dropped events.
+	page, err := from.Verify(ctx, eventstore.ChainPoint{})
+	if err != nil {
+		return x, fmt.Errorf("ask where the log begins: %w", err)
+	}
+	if then, known := begins[eventstore.ChainPoint{To: page.Begin.To, Seal: page.Begin.Seal}]; known {
+		x.dropped, x.droppedAt = then.dropped, then.droppedAt
+	}
+	return x, nil
+}
+
+// Repair checks the named files, and recreates the damaged ones from the log. It returns the damaged files whose
+// events are no longer in the log.
+func Repair(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, suspects []string) (lost *layout.DamageList, err error) {
+	if lost = new(layout.DamageList); len(suspects) == 0 {
+		return lost, nil
+	}
+	if err := repairParts(ctx, m, dir, suspects); err != nil {
+		return nil, err
+	}
+	log, err := ReadExtent(ctx, from)
+	if err != nil {
+		return nil, err
+	}
+	suspects = slices.Sorted(slices.Values(suspects))
+	for i, f := range m.Files {
+		if _, suspect := slices.BinarySearch(suspects, f.Name); !suspect {
+			continue
+		}
+		damage, err := f.Inspect(ctx, dir)
+		switch {
+		case err != nil:
+			return nil, err
+		case damage == nil:
+		case f.From <= log.dropped && (!f.Kept() || f.Seal != log.droppedAt):
+			lost.Add(f.Blame(damage))
+		default:
+			if err := verifyLog(ctx, m, from, i); err != nil {
+				return nil, fmt.Errorf("%w, and cannot be written again: %w", damage, err)
+			}
+			if err := copyAgain(ctx, m, from, dir, i); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return lost, nil
+}
+
+// repairParts checks the manifest's part files that are named in suspects, and rewrites the damaged ones.
+func repairParts(ctx context.Context, m *layout.Manifest, dir storage.Store, suspects []string) error {
+	for i, p := range m.Parts {
+		if !slices.Contains(suspects, p.Name) {
+			continue
+		}
+		damage, err := p.Inspect(ctx, dir)
+		if damage != nil {
+			m.Parts[i].SHA256 = eventstore.Digest{} // clearing the digest makes save write this part of the manifest again
+			err = m.Save(dir)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// verifyLog checks that the log continues the archive, and that the log's copy of a file's events matches its seals.
+func verifyLog(ctx context.Context, m *layout.Manifest, from Source, i int) error {
+	var cursor eventstore.ChainPoint
+	if i > 0 {
+		cursor = m.Files[i-1].Cursor()
+	}
+	for cursor.To < m.Files[i].To {
+		page, err := VerifyPage(ctx, from, cursor)
+		if err != nil {
+			return err
+		} else if page.Seals == 0 {
+			return errors.New("the log lacks its seals, or the archive belongs to another log")
+		}
+		cursor = page.End
+	}
+	_, err := VerifyPage(ctx, from, m.End())
+	return err
+}
+
+// copyAgain replaces a file with a new copy of its events in the log.
+func copyAgain(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int) error {
+	f := m.Files[i]
+	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.Writer, "" // the new copy needs a different file name
+	if err := fill(ctx, &f, from, dir, f.Events, i == 0); err != nil {
+		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
+	}
+	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // keep the old transaction boundaries, which a restored log no longer knows
+	return Supersede(ctx, m, from, dir, i, &f)
+}
+
+// LastDropped returns the position up to which retention has dropped events, or 0.
+func LastDropped(ctx context.Context, from Source) (eventstore.Position, error) {
+	var dropped struct {
+		To eventstore.Position `json:"to"`
+	}
+	for e, err := range from.Events(ctx, eventstore.LogDropped, 0) {
+		if err = cmp.Or(err, json.Unmarshal(e.Data, &dropped)); err != nil {
+			return 0, fmt.Errorf("ask what the log has dropped: %w", err)
+		}
+	}
+	return dropped.To, nil
+}
+
+// Supersede puts a rewritten file in the place of an old one, which it deletes.
+func Supersede(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int, f *layout.File) error {
+	old := m.Files[i]
+	m.Files[i] = *f
+	if err := m.Save(dir); err != nil {
+		return fmt.Errorf("write the manifest: %w", err)
+	}
+	return errors.Join(Note(ctx, from, f), old.Remove(dir))
+}

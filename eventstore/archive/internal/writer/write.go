@@ -1,0 +1,239 @@
+// Package writer copies the log to files, repairs damaged ones, and removes what killed runs have left behind.
+package writer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"slices"
+	"strings"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// Source is a broker with the log to archive. Give it the method Database(context.Context) (Database, error) too, and it
+// writes only to the archives that its database owns.
+type Source interface {
+	// Seal extends the log's hash chain over new events, and returns the last position that it covers.
+	Seal(ctx context.Context) (eventstore.Position, error)
+	// Verify verifies the next page of the log's hash chain. The zero point stands for its beginning.
+	Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error)
+	// Copy writes the events of a range, one per line. kept means that retention has compacted the range, so only some
+	// events remain. If to is 0, it copies to the end of the log.
+	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error
+	// Transactions returns the first and last positions of the transactions that begin in a range (see
+	// eventstore.Store.Transactions), or nil if the broker is too old to report them.
+	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
+	// Events yields the events of a kind from a position on.
+	Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error]
+	// Note records in the log that a range has been archived (see eventstore.Store.NoteArchive).
+	Note(ctx context.Context, r eventstore.ArchivedRange) error
+}
+
+// CatchUp seals the log and archives its new events, but leaves the erasures to a later run.
+func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, progress func(done, end eventstore.Position)) error {
+	_, err := from.Seal(ctx)
+	if err == nil {
+		_, err = Extend(ctx, m, from, dir, m.LastFormat(), progress)
+	}
+	return err
+}
+
+// Extend adds files to the archive, up to the end of the log's hash chain.
+func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, progress func(done, end eventstore.Position)) (added int, err error) {
+	for cursor, more := m.End(), true; more; added++ {
+		page, err := VerifyPage(ctx, from, cursor)
+		if err != nil {
+			return added, err
+		}
+		if page.Seals == 0 {
+			break
+		}
+		f, err := writeFile(ctx, m, from, dir, format, &page)
+		if err != nil {
+			return added, fmt.Errorf("archive positions %d to %d: %w", f.From, f.To, err)
+		}
+		m.Files = append(m.Files, f)
+		if err := m.SaveEnd(dir); err != nil {
+			return added, fmt.Errorf("write the manifest: %w", err)
+		}
+		if err := Note(ctx, from, &f); err != nil {
+			return added, err
+		}
+		progress(f.To, page.Settled)
+		cursor, more = f.Cursor(), page.More
+	}
+	return added, nil
+}
+
+// VerifyPage verifies the next page of the hash chain, and returns any fault as an error.
+func VerifyPage(ctx context.Context, from Source, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+	page, err := from.Verify(ctx, after)
+	if err == nil && len(page.Faults) > 0 {
+		f := page.Faults[0]
+		err = fmt.Errorf("the log differs from its seals, or the archive belongs to another log: positions %d to %d: %s", f.From, f.To, f.Detail)
+	}
+	return page, err
+}
+
+// Note appends a log.archived event about a file.
+func Note(ctx context.Context, from Source, f *layout.File) error {
+	if f.Kept() && f.Erased == 0 { // compacted events need no log.archived event: their digests are in log.dropped
+		return nil
+	}
+	if err := from.Note(ctx, f.Archived()); err != nil {
+		return fmt.Errorf("note the file %s in the log: %w", f.Name, err)
+	}
+	return nil
+}
+
+// IsDropped reports whether an error means that the broker does not know a sealed range, presumably because retention has
+// dropped it from the log. If the real cause is that the archive belongs to another log, the next verification detects
+// that.
+func IsDropped(err error) bool {
+	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
+}
+
+// writeFile copies the events of one page of the log's hash chain to a file.
+func writeFile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, page *eventstore.ChainPage) (f layout.File, err error) {
+	f = layout.File{
+		Format: format, From: page.Begin.To + 1, To: page.End.To,
+		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: m.Writer,
+	}
+	err = fill(ctx, &f, from, dir, page.Events, len(m.Files) == 0)
+	return f, err
+}
+
+// fill copies the file's events and its tree from the log. first is set for the archive's first file.
+func fill(ctx context.Context, f *layout.File, from Source, dir storage.Store, events int64, first bool) error {
+	f.Name = f.WantedName()
+	var t layout.TreeFile
+	if !f.Kept() {
+		if err := readEnds(ctx, f, from, &t); err != nil {
+			return err
+		}
+	}
+	before, err := readSegments(ctx, from, f, first)
+	if err != nil {
+		return err
+	}
+	if err := f.Pack(dir, events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To, f.Kept()) }); err != nil {
+		return err
+	}
+	if t.Segments, err = readSegments(ctx, from, f, first); err != nil {
+		return err
+	}
+	if !sameSalts(before, t.Segments) {
+		return errors.Join(errors.New("an erasure or retention has changed them meanwhile: run the command again"), f.Remove(dir))
+	}
+	return f.SaveTree(dir, &t)
+}
+
+// readEnds fetches two things from the log that a restore needs: the file's transaction boundaries, and its sealed
+// ranges whose log.sealed events lie beyond the file.
+func readEnds(ctx context.Context, f *layout.File, from Source, t *layout.TreeFile) error {
+	spans, err := from.Transactions(ctx, f.From, f.To)
+	if err != nil {
+		return err
+	}
+	if spans != nil {
+		ranges := make([]string, len(spans))
+		for i, span := range spans {
+			ranges[i] = fmt.Sprintf("[%d,%d)", span[0], span[1])
+		}
+		f.Transactions = "{" + strings.Join(ranges, ",") + "}"
+	}
+	t.Seals, f.SealEnds = map[eventstore.Position]eventstore.Seal{}, nil
+	for e, err := range from.Events(ctx, eventstore.LogSealed, f.To+1) {
+		if err != nil {
+			return err
+		}
+		var seal eventstore.Seal
+		if err := json.Unmarshal(e.Data, &seal); err != nil {
+			return err
+		}
+		if t.Seals[e.Position] = seal; e.Position >= f.Seal {
+			break
+		}
+		f.SealEnds = append(f.SealEnds, seal.To)
+	}
+	return nil
+}
+
+// TreeSource is a Source whose log has a Merkle tree.
+type TreeSource interface {
+	// Segments returns the first page of Merkle tree segments for the positions in (after, to] (see
+	// eventstore.Store.ExportSegments). A broker that is too old to export them returns none.
+	Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error)
+}
+
+// readSegments asks the broker for the Merkle tree segments of a file. first is set for the archive's first file.
+func readSegments(ctx context.Context, from Source, f *layout.File, first bool) (all []tree.Stored, err error) {
+	source, ok := from.(TreeSource)
+	after := f.From - 1
+	if first {
+		after = 0
+	}
+	for ok && after < f.To {
+		page, err := source.Segments(ctx, after, f.To)
+		if err != nil || len(page) == 0 {
+			return all, err
+		}
+		for _, text := range page {
+			var s tree.Stored
+			if err := json.Unmarshal(text, &s); err != nil {
+				return nil, err
+			}
+			open, err := tree.Open(s)
+			if err != nil {
+				return nil, err
+			}
+			// Assign each Merkle segment to the file in which it starts, because a compacted one may extend into the
+			// next file.
+			if after = s.To; (first || open.Start() >= f.From) && open.Start() <= f.To {
+				all = append(all, s)
+			}
+		}
+	}
+	return all, nil
+}
+
+// AddTrees recreates the files that have no Merkle tree although the log has one. Older releases write such files.
+func AddTrees(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store) error {
+	if !slices.ContainsFunc(m.Files, func(f layout.File) bool { return !f.Tree }) {
+		return nil
+	}
+	dropped, err := LastDropped(ctx, from)
+	if err != nil {
+		return err
+	}
+	for i, f := range m.Files {
+		if f.Tree || f.From <= dropped {
+			continue
+		}
+		segments, err := readSegments(ctx, from, &f, false)
+		if err != nil {
+			return err
+		} else if len(segments) == 0 {
+			continue
+		}
+		if err := copyAgain(ctx, m, from, dir, i); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func sameSalts(a, b []tree.Stored) bool {
+	return slices.EqualFunc(a, b, func(a, b tree.Stored) bool {
+		return slices.Equal(a.Salts, b.Salts) && len(a.Rewrites) == len(b.Rewrites)
+	})
+}
