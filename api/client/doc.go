@@ -8,7 +8,7 @@
 //	}
 //
 // The examples run as tests against a real broker. docs/guides/clients.md introduces the clients, and
-// says what all of them promise about handlers, order and payloads.
+// docs/reference/client-contract.md says what all of them promise about handlers, order and payloads.
 //
 // # Errors and retries
 //

@@ -1,4 +1,4 @@
-"""The scenarios of docs/guides/clients.md. Each runs against all clients at the same time.
+"""The scenarios of docs/reference/client-contract.md. Each runs against all clients at the same time.
 
 Each client has a driver, which takes a job as JSON and prints what it sees as lines of JSON. A job has "do": consume,
 subscribe, publish, replace, triage, request or ledger. The header "do" of a message tells its handler what to do, after

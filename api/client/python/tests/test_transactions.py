@@ -200,7 +200,7 @@ def test_an_inbox_refuses_what_would_lose_an_effect(broker: Broker, name: str) -
 
 
 def test_sqlalchemy_and_django_share_the_transaction(broker: Broker, name: str, tmp_path: Path) -> None:
-    """The recipes of docs/guides/clients.md."""
+    """The recipes of docs/reference/client-contract.md."""
     import django.db.transaction
     import sqlalchemy
     from django.conf import settings
