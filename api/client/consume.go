@@ -98,8 +98,8 @@ func (snoozeError) Unwrap() error   { return ErrRelease }
 //   - A NackError contains the decision.
 //   - After any other error, or a panic, the message is redelivered as the queue's retry policy says.
 //
-// These keep their meaning when they are wrapped. Among joined errors, a DeadLetter comes first, then a failure, the longest
-// Snooze, a Discard, and ErrStop.
+// These keep their meaning when they are wrapped. Among joined errors, a DeadLetter comes first, then a NackError that retries,
+// the longest Snooze, any other error, and a Discard. A joined ErrStop ends the consumer, but the others decide about the message.
 //
 // Consume reconnects after a lost connection. When ctx ends, it waits for the running handlers and returns nil. It
 // returns the remaining messages to the queue, and their attempts do not count. It returns an *api.Problem if it cannot

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -114,7 +115,7 @@ func (k *consumer) work(ctx context.Context, stop context.CancelCauseFunc) *sync
 				if len(batch) == 0 {
 					return
 				}
-				if err := k.call(ctx, batch); stops(err) || slices.ContainsFunc(verdictOf(err).each, stops) {
+				if errors.Is(k.call(ctx, batch), ErrStop) {
 					k.lanes.close()
 					stop(ErrStop)
 				}
@@ -163,6 +164,7 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 	err := errExited
 	defer func() { k.conclude(batch, err, ctx.Err() != nil) }()
 	err = safely(func() error { return k.handle(handled.With(mine, deliveries, identifyDelivery), deliveries) })
+	// The results in a BatchError may be as broken as the error itself.
 	if each := slices.Clone(verdictOf(err).each); len(each) > 0 {
 		for i := range each {
 			each[i] = safely(func() error { return each[i] })

@@ -8,8 +8,8 @@ import (
 	"leat/api/internal/handled"
 )
 
-// verdictKind says what happens to a handler's message. Among joined errors the highest kind wins, so that one error's ack,
-// discard or snooze never hides another's failure.
+// verdictKind says what happens to a handler's message. Among joined errors the highest kind wins, so that an ack or a discard
+// never hides a failure. A release outranks an ordinary error: it loses nothing, and joining is how a handler gives its reason.
 type verdictKind int
 
 const (
@@ -17,8 +17,8 @@ const (
 	verdictStop
 	verdictBatch
 	verdictDiscard
-	verdictRelease
 	verdictFailure // an ordinary error
+	verdictRelease
 	verdictRetry
 	verdictDeadLetter
 )
@@ -45,10 +45,12 @@ func verdictOf(err error) verdict {
 	return judge(err, new(maxWrapped))
 }
 
+// stops reports whether a result is ErrStop without a failure beside it, so that the message counts as handled.
 func stops(err error) bool { return verdictOf(err).kind == verdictStop }
 
 func init() { handled.Stops = stops } // the inbox and the projector follow the same rules
 
+// judge returns the verdict of the outermost decision in an error, or the highest one among joined errors.
 func judge(err error, budget *int) verdict {
 	if *budget--; *budget < 0 {
 		panic("the handler's error wraps itself")
@@ -70,6 +72,7 @@ func judge(err error, budget *int) verdict {
 			inner = v
 		}
 	}
+	// WithClass alone decides nothing, so a stop or a release inside it still counts.
 	if inner.kind == verdictAck || own.nack != nil && inner.kind != verdictStop && inner.kind != verdictRelease {
 		return own
 	}

@@ -28,6 +28,8 @@ func TestVerdicts(t *testing.T) {
 		want verdictKind
 	}{
 		{fmt.Errorf("%w: %w", Snooze(time.Hour), failure), verdictRelease},
+		{errors.Join(failure, ErrRelease), verdictRelease},
+		{fmt.Errorf("%w: %w", ErrStop, failure), verdictStop},
 		{fmt.Errorf("%w: %w", failure, failure), verdictFailure},
 		{WithClass("db", Snooze(time.Hour)), verdictRelease},
 		{WithClass("db", errors.Join(Discard(failure), failure)), verdictRetry},

@@ -130,16 +130,12 @@ class BatchError(Exception):
         ]
 
 
-def decisive(error: BaseException, outer: tuple[int, ...] = ()) -> BaseException:
-    """Returns the exception that decides what happens to a message, by the rules in docs/guides/retries.md.
-
-    :param outer: the ids of the exceptions that contain it, which may form a cycle.
-    """
+def decisive(error: BaseException, depth: int = 0) -> BaseException:
+    """Returns the exception that decides what happens to a message, by the rules in docs/guides/retries.md."""
     decision = Nack | Stop | BatchError
-    if isinstance(error, decision) or id(error) in outer or len(outer) > 50:
+    if not isinstance(error, BaseExceptionGroup) or isinstance(error, decision) or depth > 50:
         return error
-    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]
-    found = max((decisive(e, (*outer, id(error))) for e in inner if e is not None), key=precedence, default=error)
+    found = max((decisive(member, depth + 1) for member in error.exceptions), key=precedence)
     return found if isinstance(found, decision) or type(error) in (ExceptionGroup, BaseExceptionGroup) else error
 
 

@@ -65,7 +65,7 @@ def compose(shape: Any) -> Exception:
     """Builds an error from a name, or from a list of "wrap" or "join" and further errors."""
     match shape:
         case ["wrap", cause]:
-            error = RuntimeError("wrapped")
+            error = RuntimeError("no order 7")
             error.__cause__ = compose(cause)
             return error
         case ["join", *members]:

@@ -282,26 +282,30 @@ def wrapped_and_joined_errors_keep_their_meaning(s: Stage) -> None:
 
     s.declare(maxDeliveries=2, nonRetryable=["Fatal"])
     snoozed, failed = ("delayed", 0), ("retries_exhausted", 2)
+    explained = snoozed if s.client == "go" else failed  # only in Go do wrapping and joining add a reason to an error
     cases: list[tuple[Any, tuple[str, int]]] = [
         ("overdue", ("acked", 1)),  # three times, and then the handler returns
-        (["wrap", "snooze"], snoozed),
-        (["join", ["wrap", ["join", "snooze"]]], snoozed),
+        (["wrap", "snooze"], explained),
+        (["join", ["join", "snooze"]], snoozed),
         (["join", "overdue", "snooze", "discard"], snoozed),
-        (["join", "snooze", "fail"], failed),
+        (["join", "snooze", "fail"], explained),
         (["join", "discard", "fail"], failed),
-        (["join", "stop", "fail"], failed),
         (["join", "discard", "discard"], ("discarded", 1)),
-        (["join", "fail", ["wrap", "dead"]], ("rejected", 1)),
+        (["join", "fail", ["join", "dead"]], ("rejected", 1)),
         (["join", "snooze", "fatal"], ("non_retryable", 1)),
     ]
     ids = [s.publish("compose", error=error)[0] for error, _ in cases]
     worker = s.start("consume")
-    counts = {"ready": 0, "inFlight": 0, "retrying": 0, "delayed": 3}
+    counts = {"ready": 0, "inFlight": 0, "retrying": 0, "delayed": [want for _, want in cases].count(snoozed)}
     eventually(lambda: counts.items() <= s.call("GET", "channels/{name}")["counts"].items())
     assert list(map(fate, ids)) == [want for _, want in cases] and not worker.ended()
     if s.client != "typescript":
-        s.publish("compose", error=["join", ["wrap", "stop"]])
+        [id] = s.publish("compose", error=["join", "stop", "fail"])
+        if s.client != "go":
+            eventually(lambda: fate(id) == failed)
+            s.publish("compose", error=["join", "stop"])
         assert worker.process.wait(60) == 0
+        assert "message.retried" in [e["kind"] for e in s.api.call("GET", f"/v1/messages/{id}/history")["events"]]
 
 
 def dead_letters_are_listed_recovered_and_purged(s: Stage) -> None:

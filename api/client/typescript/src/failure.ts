@@ -67,13 +67,12 @@ function membersOf(error: Error): unknown[] {
 export function decisive(error: unknown, outer: unknown[] = []): unknown {
   const decides = (value: unknown) => value instanceof Nack || value instanceof BatchError
   try {
-    if (!isError(error) || decides(error) || outer.includes(error) || outer.length > 50) {
+    const members = isError(error) && !decides(error) ? membersOf(error) : []
+    if (members.length === 0 || outer.includes(error) || outer.length > 50) {
       return error
     }
-    const members = membersOf(error)
-    const inner = (members.length > 0 ? members : [error.cause]).map((member) => decisive(member, [...outer, error]))
-    const found = inner.reduce((a, b) => (precedes(b, a) ? b : a))
-    const anonymous = members.length > 0 && /^(Aggregate|Suppressed)Error$/.test(describe(error).errorClass ?? '')
+    const found = members.map((member) => decisive(member, [...outer, error])).reduce((a, b) => (precedes(b, a) ? b : a))
+    const anonymous = /^(Aggregate|Suppressed)Error$/.test(describe(error).errorClass ?? '')
     return decides(found) || anonymous ? found : error
   } catch {
     return error // inspecting a thrown value may itself throw, as for a revoked Proxy
@@ -98,7 +97,7 @@ export function settlementOf(thrown: unknown): Settlement {
   const { reason } = describe(error)
   const time = error.how.delay === undefined ? undefined : milliseconds(error.how.delay)
   // The broker would close the connection at a frame that it cannot decode.
-  if (!(Math.abs(time ?? 0) < 1e12) || ![undefined, 'retry', 'deadLetter', 'discard', 'release'].includes(action)) {
+  if (!(Math.abs(time ?? 0) < 1e12) || !['retry', 'deadLetter', 'discard', 'release'].includes(action || 'retry')) {
     const rule = 'the action of the Nack is unknown, or its delay is not a duration such as 5s'
     return { type: 'nack', reason: `${reason} (${rule})`, errorClass: 'Nack' }
   }

@@ -77,7 +77,7 @@ const odd: unknown[] = [
 function compose(shape: unknown): unknown {
   if (Array.isArray(shape)) {
     const members = shape.slice(1).map(compose)
-    const source = shape[0] === 'wrap' ? `new Error('wrapped', { cause: members[0] })` : 'new AggregateError(members)'
+    const source = shape[0] === 'wrap' ? `new Error('no order 7', { cause: members[0] })` : 'new AggregateError(members)'
     return runInNewContext(source, { members })
   }
   const errors: Record<string, () => unknown> = {
