@@ -51,6 +51,7 @@ func UpdateState[S any](
 		unstored error
 	)
 	result, err := c.UpdateWith(ctx, stream, key, config, func(h KeyHistory) (_ []api.Message, err error) {
+		fresh, unstored = api.Message{}, nil // that of an earlier attempt may have data that has been erased since
 		var s storedSnapshot[S]
 		if h.Snapshot != nil { // decode anew, because an earlier attempt may have changed the state
 			err = Decode(latest.Messages[0].Content, &s)
@@ -69,7 +70,9 @@ func UpdateState[S any](
 	})
 	if err == nil && unstored == nil && fresh.Payload != nil {
 		fresh.RoutingKey, fresh.ExpectedVersion = key, &latest.Version
-		_, unstored = c.Publish(WithCauses(ctx), snapshots.Stream, fresh)
+		storing, cancel := context.WithTimeout(WithCauses(ctx), appendSilence)
+		defer cancel()
+		_, unstored = c.Publish(storing, snapshots.Stream, fresh)
 	}
 	if unstored != nil && !refusedWith(unstored, domain.VersionConflict) { // after a conflict, a concurrent update has stored one
 		slog.WarnContext(ctx, "the snapshot was not stored", "stream", snapshots.Stream, "error", unstored)

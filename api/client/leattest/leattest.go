@@ -38,6 +38,7 @@ type Broker struct {
 
 	t       testing.TB
 	control string
+	skipped atomic.Bool     // the test has skipped time
 	working context.Context //nolint:containedctx // it lasts as long as the test, or until a worker fails
 	fail    context.CancelCauseFunc
 }
@@ -89,9 +90,12 @@ func (b *Broker) RunSchedule(name string) domain.MessageID {
 func (b *Broker) Drain(queue string, handle func(context.Context, api.Delivery) error) int {
 	b.t.Helper()
 	var calls atomic.Int64
+	var config client.ConsumeConfig
+	if b.skipped.Load() { // messages that were due days apart must not be in flight together, or one could not cancel the next
+		config.Prefetch = 1
+	}
 	b.runUntil("drain", command{Channel: queue}, func(ctx context.Context) error {
-		// A prefetched message would be in flight, so the handler of an earlier one could not cancel it.
-		return b.Client.Consume(ctx, queue, client.ConsumeConfig{Prefetch: 1}, func(ctx context.Context, d api.Delivery) error {
+		return b.Client.Consume(ctx, queue, config, func(ctx context.Context, d api.Delivery) error {
 			calls.Add(1)
 			return handle(ctx, d)
 		})
@@ -179,6 +183,7 @@ func (b *Broker) Wait(id domain.MessageID) {
 // due times.
 func (b *Broker) SkipDelays() int {
 	b.t.Helper()
+	b.skipped.Store(true)
 	return b.do("skip-delays", command{}).Skipped
 }
 
@@ -186,6 +191,7 @@ func (b *Broker) SkipDelays() int {
 // SkipDelays. The others are due that much sooner.
 func (b *Broker) SkipDelaysBy(by time.Duration) int {
 	b.t.Helper()
+	b.skipped.Store(true)
 	return b.do("skip-time", command{By: api.Duration(by)}).Skipped
 }
 

@@ -7,7 +7,7 @@ import json
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import KW_ONLY, dataclass, fields, is_dataclass, replace
 from typing import Any
 
 from leat._errors import Error
@@ -55,13 +55,14 @@ class Folding:
         query = {"name": self.snapshots.stream, "routingKey": self.key, "backwards": True, "limit": 1}
         page = await self.client.call("GET", "/v1/streams/{name}/keys/-", **query)
         self.version = page["version"]
-        with suppress(LookupError, TypeError, ValueError):
+        with suppress(Exception):  # also whatever the application's decode raises
             stored = page["messages"][0]["payload"]
             return Snapshot(int(stored["version"]), self._decode(stored["state"]), stored.get("basis"))
         return None
 
     def fold(self, history: History) -> History:
         """Adds the state to a history. It encodes a new snapshot now, before decide can change the state."""
+        self.fresh = None  # that of an earlier attempt may have data that has been erased since
         state = copy.deepcopy(history.snapshot.state if history.snapshot else self.snapshots.initial)
         for event in history.messages:
             state = self.snapshots.fold(state, event)
@@ -69,7 +70,7 @@ class Folding:
         if len(history.messages) >= self.snapshots.every and all(gap["cause"] != "retention" for gap in history.gaps):
             try:
                 text = dumps(Snapshot(history.version, state, history.basis)).encode()
-                if self._decode(json.loads(text)["state"]) != state:
+                if not survives(state, self._decode(json.loads(text)["state"])):
                     raise ValueError("the state is not the same after encoding it as JSON: pass decode to Snapshots")
                 self.fresh = json.loads(text)
             except Exception as error:
@@ -90,3 +91,14 @@ class Folding:
 
     def _decode(self, state: Any) -> Any:
         return self.snapshots.decode(state) if self.snapshots.decode else state
+
+
+def survives(value: Any, decoded: Any) -> bool:
+    """Returns whether a value has kept its content and its classes. A Counter equals a dict, but behaves otherwise."""
+    if type(value) is not type(decoded) or value != decoded:
+        return False
+    if isinstance(value, dict):
+        return all(survives(member, decoded[name]) for name, member in value.items())
+    if is_dataclass(value):
+        return all(survives(getattr(value, field.name), getattr(decoded, field.name)) for field in fields(value))
+    return not isinstance(value, list | tuple) or all(map(survives, value, decoded))

@@ -78,6 +78,7 @@ class Broker:
         self._workers: list[threading.Thread] = []
         self._failures: list[BaseException] = []
         self._closing = threading.Event()
+        self._prefetch: int | None = None
         self._clients: list[Client] = []
         file = Path(config).read_bytes() if config else b""
         with ExitStack() as stack:
@@ -159,8 +160,8 @@ class Broker:
 
         async with AsyncClient(self.url, name="test") as client:
             counted = awaiting if inspect.iscoroutinefunction(handle) else plain
-            if not options:  # a prefetched message would be in flight, so an earlier one's handler could not cancel it
-                work = client.consume(queue, counted, prefetch=1)
+            if not options:
+                work = client.consume(queue, counted, prefetch=self._prefetch)
             elif options.keys() == {"point"}:
                 work = client.subscribe(queue, counted, point=options["point"], start="earliest")
             else:
@@ -223,6 +224,7 @@ class Broker:
 
         :param by: lets only this much time pass. Messages with more time left are then due that much sooner.
         """
+        self._prefetch = 1  # messages that were due days apart must not be in flight together: one may cancel the next
         result = self._call("skip-delays") if by is None else self._call("skip-time", by=duration("by", by))
         return int(result["skipped"])
 
@@ -256,7 +258,7 @@ class Broker:
     def _command(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         return {**arguments, "timeout": seconds("timeout", self.timeout)}
 
-    def _call(self, action: str, give_up: Callable[[], bool] = bool, **arguments: Any) -> Any:
+    def _call(self, action: str, give_up: Callable[[], bool] = lambda: False, **arguments: Any) -> Any:
         body = dumps(self._command(arguments)).encode()
         with ExitStack() as stack:
             return json.load(_post(stack, f"{self._control}/{action}", body, give_up))
@@ -325,7 +327,7 @@ def _stop(process: subprocess.Popen[str]) -> None:
         process.communicate(timeout=10)
 
 
-def _post(stack: ExitStack, url: str, body: bytes, give_up: Callable[[], bool] = bool) -> HTTPResponse:
+def _post(stack: ExitStack, url: str, body: bytes, give_up: Callable[[], bool] = lambda: False) -> HTTPResponse:
     """Calls the sandbox, and returns a successful response. The stack closes the connection.
 
     :param give_up: returns whether a worker has failed, so that the response is not worth waiting for.

@@ -6,6 +6,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -129,6 +130,14 @@ def test_skipping_some_time_and_draining_streams(kit: Broker) -> None:
     with pytest.raises(AssertionError, match="delay 48h"):
         kit.assert_published("jobs", "old", Expected("remind", delay="2d"))
 
+    def pay(result: leat.Message) -> None:
+        kit.client.cancel("results", result.key)
+
+    kit.publish("results", "pay", key="ann", delay="5d")
+    kit.publish("results", "suspend", key="ann", delay="14d")
+    kit.skip_delays()
+    assert kit.drain("results", pay) == 1
+
     def apply(cursor: Any, sale: leat.Message) -> None:
         cursor.execute(f"create table sold as select {sale.payload} as n")
         raise ExceptionGroup("a stop commits the batch, also in a group", [leat.Stop()])
@@ -181,6 +190,16 @@ def test_a_snapshot_needs_a_state_that_survives_json(kit: Broker) -> None:
             kit.client.update("prices", key, lambda history: [int(history.state.total)], snapshots=snapshots)
     kit.assert_published("prices", 1, 2, 4, 1, 2, 4)
     kit.assert_published("snapshots", *(Expected({"state": {"total": total}}, key="bob") for total in "24"))
+
+    def count(state: dict[str, Counter[str]], event: leat.Message) -> dict[str, Counter[str]]:
+        state["items"][event.payload] += 1
+        return state
+
+    counts = leat.Snapshots("snapshots", every=1, initial={"items": Counter()}, fold=count)
+    for _ in range(3):  # a plain dict would raise KeyError for the new item
+        kit.client.update("prices", "eve", lambda history: [f"item {history.version}"], snapshots=counts)
+    undecodable = leat.Snapshots("snapshots", initial=Price(Decimal(1)), fold=add, decode=lambda state: state.total)
+    assert kit.client.update("prices", "bob", lambda history: [history.state.total], snapshots=undecodable)
 
 
 def test_closing_a_client_ends_project_in_another_thread(kit: Broker) -> None:

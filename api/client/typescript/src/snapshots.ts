@@ -32,6 +32,9 @@ export class Folding<T, S> {
     private readonly snapshots: Snapshots<T, S>,
     private readonly key: string,
   ) {
+    if (!((snapshots.every ?? 1) >= 1)) {
+      throw new RangeError('every must be at least 1.')
+    }
     if (!survives(snapshots.initial, structuredClone(snapshots.initial))) {
       throw new TypeError('The initial state must not be an instance of a class.')
     }
@@ -49,6 +52,7 @@ export class Folding<T, S> {
   /** Returns the state of a history. It encodes a new snapshot now, before decide can change the state. */
   fold({ snapshot, messages, gaps = [], version, basis }: HistoryAfter<T, S>): S {
     const { initial, fold, every = 100 } = this.snapshots
+    this.fresh = undefined // that of an earlier attempt may have data that has been erased since
     const state = messages.reduce((state, event) => fold(state, event), structuredClone(snapshot ? snapshot.state : initial))
     // A snapshot of a trimmed history would hide the gap from later updates.
     if (messages.length >= every && gaps.every(({ cause }) => cause !== 'retention')) {

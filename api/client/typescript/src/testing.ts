@@ -37,6 +37,7 @@ export class TestBroker {
   private readonly closing = new AbortController()
   /** Aborts while there are failures. */
   private failed = new AbortController()
+  private prefetch?: number
   private readonly workers: Promise<unknown>[] = []
   private readonly failures: unknown[] = []
 
@@ -121,8 +122,7 @@ export class TestBroker {
     }
     const work = () => {
       if (!options) {
-        // A prefetched message would be in flight, so the handler of an earlier one could not cancel it.
-        return this.client.consume(channel, counted, { signal, prefetch: 1 })
+        return this.client.consume(channel, counted, { signal, prefetch: this.prefetch })
       }
       const { point, pool, ...others } = options
       return pool
@@ -172,6 +172,7 @@ export class TestBroker {
    * @param by lets only this much time pass, such as 5d. Messages with more time left are then due that much sooner.
    */
   async skipDelays(by?: string): Promise<number> {
+    this.prefetch = 1 // messages that were due days apart must not be in flight together, or one could not cancel the next
     return (await this.call(by === undefined ? 'skip-delays' : 'skip-time', { by })).skipped
   }
 

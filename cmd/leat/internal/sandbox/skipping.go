@@ -64,7 +64,7 @@ func (t *timeline) held() map[domain.MessageID]bool {
 	return ids
 }
 
-// skip lets time pass for the delayed messages of all queues, and returns how many become due. It moves the others' times forward.
+// skip lets time pass for the delayed messages of all queues, and returns how many become due. The others are due that much sooner.
 func (b broker) skip(ctx context.Context, by time.Duration) (due int, err error) {
 	if by < 0 {
 		return 0, errors.New("the time to skip must not be negative")
