@@ -863,6 +863,8 @@ class Finding(TypedDict):
 
 
 class Flow(TypedDict):
+    behind: NotRequired[Literal["transaction", "projection"]]
+    """why the newest effects are missing: a transaction that has published is open, or the projection causes is far behind"""
     messageId: int
     messages: list[FlowMessage]
     """in the order of their ids; the first page has the message and those nearest to it"""
@@ -1941,8 +1943,8 @@ class RebuildResult(TypedDict):
 
 
 class RecallPreview(TypedDict):
-    behind: NotRequired[bool]
-    """true: the newest effects are not counted, because the projection causes is far behind"""
+    behind: NotRequired[Literal["transaction", "projection"]]
+    """why the newest effects are not counted: a transaction that has published is open, or the projection causes is far behind"""
     effects: list[ChannelEffects]
     """the direct effects of all selected messages, by the channel to which they were published"""
     messages: list[RecalledMessage]
