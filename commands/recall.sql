@@ -2,9 +2,9 @@
 -- leat-recall, so that inboxes process them again. These functions select its messages.
 
 -- Returns what a copy needs of the messages of a channel with the given ids, which must be ascending. It omits ids of
--- other channels, and those whose events have left the log. The result is in no order.
+-- other channels, and those whose events have left the log. The result is in no order. bytes is null for a copy.
 create function leat_core.arrivals(channel integer, ids bigint[])
-returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz)
+returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz, bytes integer)
 language plpgsql stable rows 1000 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
 set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
@@ -15,7 +15,7 @@ declare
     total   integer;
 begin
     return query
-    select e.position, e.position, e.routing_key, null::jsonb, e.priority, e.position, e.at
+    select e.position, e.position, e.routing_key, null::jsonb, e.priority, e.position, e.at, octet_length(e.payload)
     from leat.events e
     where e.position = any ((select ids)::bigint[]) -- the subquery keeps the planner from estimating each id
       and (e.position between ids[1] and ids[cardinality(ids)] or e.position < 0) -- prunes partitions, as in leat_core.events_in
@@ -46,7 +46,7 @@ begin
                 offset 0
             ) b (e));
         return query
-        select i.id, i.origin, coalesce(e.routing_key, i.key), e.headers, e.priority, e.position, e.at
+        select i.id, i.origin, coalesce(e.routing_key, i.key), e.headers, e.priority, e.position, e.at, null::integer
         from unnest(batches) e
         cross join lateral rows from (unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (id, origin, key)
         where copies[width_bucket(i.id, copies)] = i.id;
@@ -63,7 +63,8 @@ $$;
 -- Returns the next messages of a recall by acks or by ids, like leat_core.republished. place is the position of the ack,
 -- or else the id. A message whose own event has left the log has no origin.
 create function leat_core.recalled(r leat.republishes, upto bigint, most integer, ids bigint[])
-returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, wanted boolean)
+returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, bytes integer,
+    wanted boolean)
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
@@ -89,7 +90,7 @@ begin
         where r.acked_by is null and i.id <= upto
         limit most)
     )
-    select c.place, c.id, a.origin, a.key, a.headers, a.priority, c.actor, c.at,
+    select c.place, c.id, a.origin, a.key, a.headers, a.priority, c.actor, c.at, a.bytes,
         (regex is null or a.id is null or coalesce('.' || nullif(a.key, ''), '') ~ regex)
             and (r.acked_by is not null or a.id is null or a.position between r.from_position and r.to_position
                 and (r.since is null or a.at >= r.since) and (r.until is null or a.at < r.until))

@@ -160,33 +160,39 @@ begin
     if entry.deleted_at is not null then
         raise exception 'The channel % that was republished into has been deleted.', to_json(entry.name) using errcode = 'LE002', column = 'target';
     end if;
-    select count(*) as many, count(*) filter (where m.wanted and m.bytes is null) as gone,
-        (array_agg(m.place order by m.turn desc))[1] as place, (array_agg(m.id order by m.turn desc))[1] as id,
+    select count(*) as many, count(m.bytes) as kept, count(*) filter (where m.wanted and m.bytes is null) as gone, max(array[m.place, m.id]) as last,
         coalesce(array_agg(row(m.n, 1, entry.id, entry.mode, null, null, r.source_id, m.id, m.origin, null, null, m.priority, m.key,
-            null, null, r.actor, nullif(coalesce(m.headers - 'leat-recall' || mark, mark), '{}'))::leat.arrival order by m.n)
-            filter (where m.bytes is not null), '{}') as messages,
-        array_agg(m.bytes order by m.n) filter (where m.bytes is not null) as sizes,
+            null, null, r.actor, nullif(coalesce(m.headers - 'leat-recall' || mark, mark), '{}'))::leat.arrival)
+            filter (where m.bytes is not null and (timeout_ms is not null or entry.linked)), '{}') as messages,
+        array_agg(m.bytes) filter (where m.bytes is not null) as sizes,
         array_agg(m.id) filter (where m.bytes is not null and listing is not null) as selected,
-        jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at) order by m.n)
+        jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at))
             filter (where m.bytes is not null and m.n <= listing) as described
     into page
     from (
         with listed as materialized (
-            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.ordinality as turn,
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.bytes, m.ordinality as turn,
                 m.wanted and skipped[width_bucket(m.id, skipped)] is distinct from m.id as wanted
             from leat_core.republished(r, upto, size, ids) with ordinality m
+        ), unsized as materialized (
+            select array_agg(l.turn) as turns, array_agg(l.origin) as origins from listed l where l.wanted and l.bytes is null
+        ), sized as (
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.turn, m.wanted,
+                case when m.wanted then coalesce(m.bytes, o.bytes) end as bytes -- null for an erased message
+            from listed m
+            full join ( -- a full join prevents a nested loop plan
+                select c.turn, octet_length(c.payload) from unsized u, rows from (unnest(u.turns), leat_core.contents_at(u.origins)) c (turn)
+            ) o (turn, bytes) on o.turn = m.turn
         )
-        select m.*, octet_length(o.payload) as bytes, row_number() over (partition by o.payload is null order by m.turn) as n -- bytes is null for an erased message
-        from listed m
-        full join leat_core.contents_at(array(select case when l.wanted then l.origin end from listed l)) with ordinality o on o.ordinality = m.turn -- a full join prevents a nested loop plan
+        select m.*, count(m.bytes) over (order by m.turn rows unbounded preceding) as n from sized m order by m.turn
     ) m;
     if timeout_ms is null then
-        places := array(
-            select m.n from unnest(page.messages) m where m.mode in ('standard', 'fifo', 'stream')
-            union all
-            select unnest((leat_core.route(entry.id, array_agg(m.routing_key), array_agg(m.headers), array_agg(m.origin_id))).msg_indexes)
-            from unnest(page.messages) m
-            having count(*) > 0);
+        places := case when entry.kind <> 'exchange' then leat_core.series(page.kept::integer) else '{}' end;
+        if page.messages <> '{}' then
+            places := places || (
+                select (leat_core.route(entry.id, array_agg(m.routing_key), array_agg(m.headers), array_agg(m.origin_id))).msg_indexes
+                from unnest(page.messages) m);
+        end if;
     else
         select coalesce(array_agg(i.n) filter (where i.status = 'stored'), '{}'), count(*) filter (where i.dead), bool_or(i.status = 'busy')
         into places, dead, busy
@@ -196,14 +202,14 @@ begin
         end if;
     end if;
 
-    select r.messages + count(*), r.bytes + coalesce(sum(page.sizes[p.n]), 0), r.unroutable + cardinality(page.messages) - count(*)
+    select r.messages + count(*), r.bytes + coalesce(sum(page.sizes[p.n]), 0), r.unroutable + page.kept - count(*)
     into r.messages, r.bytes, r.unroutable
     from (select distinct n from unnest(places) n) p (n);
     r.copies := r.copies + cardinality(places);
     r.dead := r.dead + dead;
     r.gone := r.gone + page.gone;
-    r.next := coalesce(page.place, r.next);
-    r.after_id := coalesce(page.id, r.after_id);
+    r.next := coalesce(page.last[1], r.next);
+    r.after_id := coalesce(page.last[2], r.after_id);
     if page.many < size or not exists (select from leat_core.republished(r, upto, 1, ids)) then
         r.next := upto + 1;
         r.after_id := 0;
@@ -225,9 +231,10 @@ $$;
 
 -- Returns the next messages to republish, in order. The parameter most limits their number, and the parameter upto is
 -- where the search stops. upto and the result column place are stream offsets if the republish reads by offset, and log
--- positions otherwise. A row that is not wanted only advances the search.
+-- positions otherwise. A row that is not wanted only advances the search. bytes is null where it takes another lookup.
 create function leat_core.republished(r leat.republishes, upto bigint, most integer, ids bigint[])
-returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, wanted boolean)
+returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, bytes integer,
+    wanted boolean)
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
@@ -257,7 +264,7 @@ begin
         return query select * from leat_core.recalled(r, upto, most, ids);
     elsif r.by_offset then
         return query
-        select m.stream_offset, m.message_id, m.origin_id, m.routing_key, m.headers, null::smallint, null::text, null::timestamptz, true
+        select m.stream_offset, m.message_id, m.origin_id, m.routing_key, m.headers, null::smallint, null::text, null::timestamptz, null::integer, true
         from leat_core.stream_messages(r.source_id, r.next, (upto - r.next + 1)::integer) m
         where (m.stream_offset > r.next or m.message_id > r.after_id)
           and (regex is null or coalesce('.' || nullif(m.routing_key, ''), '') ~ regex)
@@ -265,7 +272,7 @@ begin
         limit most;
     else
         return query
-        select e.position, m.id, m.origin, m.key, m.headers, e.priority, null::text, null::timestamptz, true
+        select e.position, m.id, m.origin, m.key, m.headers, e.priority, null::text, null::timestamptz, octet_length(e.payload), true
         from leat.events e
         cross join lateral (
             select e.position as id, e.position as origin, e.routing_key as key, null::jsonb as headers
