@@ -46,7 +46,7 @@ func (q *Queries) messagesAsOf(
 	}
 	after = min(after, cursor(m.Position))
 	err = q.readPast(ctx, m, func(tx pgx.Tx) error {
-		for wanted := int64(limit + 1); ; wanted *= 4 {
+		for wanted := int64(limit + 1); ; wanted *= 16 {
 			var end *eventstore.MessageID
 			err := tx.QueryRow(ctx, pageEndSQL, m.Position, channel, after, state, wanted).Scan(&end)
 			if err == nil {

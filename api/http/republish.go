@@ -2,10 +2,13 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"net/http"
 	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"leat/api"
 	"leat/api/access"
@@ -94,6 +97,8 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 		return err
 	}
 	preview, effects := &api.RecallPreview{Messages: []api.RecalledMessage{}, Effects: []api.ChannelEffects{}}, s.Queries.CountEffects()
+	counting, ctx := errgroup.WithContext(c.ctx()) // counts the effects of one page while the next is selected
+	counting.SetLimit(1)
 	req.Describe, req.Selected = limit, func(ids []eventstore.MessageID, described []commands.SelectedMessage) error {
 		for _, m := range described {
 			if m.AckedAt != nil {
@@ -101,13 +106,15 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 			}
 			preview.Messages = append(preview.Messages, api.RecalledMessage{MessageID: m.ID, RoutingKey: m.RoutingKey, AckedBy: m.AckedBy, AckedAt: m.AckedAt})
 		}
-		return effects.Add(c.ctx(), ids)
+		counting.Go(func() error { return effects.Add(c.ctx(), ids) })
+		return context.Cause(ctx)
 	}
 	return inSteps(c, func(r api.Republish) api.Republish { return r }, func(progress func(api.Republish)) (api.Republish, error) {
 		if progress != nil {
 			req.Progress = func(r eventstore.Republish) { progress(republishOf(r)) }
 		}
 		done, err := s.Commands.Republish(c.ctx(), req)
+		err = cmp.Or(counting.Wait(), err)
 		var hidden int64
 		for _, channel := range slices.Sorted(maps.Keys(effects.ByChannel)) {
 			if s.may(c, access.Read, channel) {
