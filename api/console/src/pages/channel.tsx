@@ -11,6 +11,7 @@ const tabs = {
   queue: {
     now: ['Now', lazy(() => import('./queue_now'))],
     messages: ['Messages', lazy(() => import('./queue_messages'))],
+    reconcile: ['Reconcile', lazy(() => import('./reconcile'))],
     try: ['Try it', lazy(() => import('./try'))],
     settings: ['Settings', lazy(() => import('./settings'))],
     history: ['History', lazy(() => import('./channel_history'))],
@@ -19,12 +20,14 @@ const tabs = {
     live: ['Live', lazy(() => import('./stream_live'))],
     keys: ['Keys', lazy(() => import('./stream_keys'))],
     points: ['Replication points', lazy(() => import('./stream_points'))],
+    reconcile: ['Reconcile', lazy(() => import('./reconcile'))],
     try: ['Try it', lazy(() => import('./try'))],
     settings: ['Settings', lazy(() => import('./settings'))],
     history: ['History', lazy(() => import('./channel_history'))],
   },
   exchange: {
     settings: ['Settings', lazy(() => import('./settings'))],
+    reconcile: ['Reconcile', lazy(() => import('./reconcile'))],
     try: ['Try it', lazy(() => import('./try'))],
     history: ['History', lazy(() => import('./channel_history'))],
   },
@@ -71,7 +74,7 @@ function Channel({ name }: { name: string }) {
       <Response of={channel}>
         {(channel) => {
           const own = Object.entries(tabs[channel.kind]).filter(
-            ([tab]) => (!asOf || tab !== 'try') && (tab !== 'keys' || channel.policy?.versioned),
+            ([tab]) => (!asOf || (tab !== 'try' && tab !== 'reconcile')) && (tab !== 'keys' || channel.policy?.versioned),
           )
           const [chosen, [, Tab]] = own.find(([tab]) => tab === query.get('tab')) ?? (own[0] as (typeof own)[number])
           return (

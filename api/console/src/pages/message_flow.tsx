@@ -23,6 +23,7 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     const page = await call('get', '/v1/messages/{id}/flow', { path: { id }, query }, { signal })
     flow.messages.push(...page.messages)
     flow.truncated ||= page.truncated
+    flow.behind ??= page.behind
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
   flow.messages.sort((a, b) => a.messageId - b.messageId) // the API orders by causal distance, not by id
@@ -45,8 +46,8 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   if (!flow.data) {
     return flow.error && flow.error.status !== 403 && flow.error.status !== 0 ? <Refused error={flow.error} /> : null
   }
-  const { messages, nextCursor, truncated } = flow.data
-  if (scope === 'all' && !flow.isPlaceholderData && !messages.some((m) => m.causedBy || m.foreignCauses)) {
+  const { messages, nextCursor, truncated, behind } = flow.data
+  if (scope === 'all' && !behind && !flow.isPlaceholderData && !messages.some((m) => m.causedBy || m.foreignCauses)) {
     return null
   }
   const partial = !!nextCursor || truncated
@@ -62,7 +63,13 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   return (
     <Section title="Flow" actions={scopes}>
       {flow.isPlaceholderData && <Loading replaces />}
-      {partial && (
+      {behind && (
+        <Note kind="warn">
+          The newest messages of the flow may be missing:{' '}
+          {behind === 'transaction' ? 'a transaction that has published is still open.' : 'the projection causes is behind.'}
+        </Note>
+      )}
+      {(nextCursor || (truncated && !behind)) && (
         <Note>
           These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the
           flow, or run <code>leat trace {id} --flow</code>.

@@ -77,6 +77,7 @@ export function Consumers({ of: channel }: { of: string }) {
                     <div class="actions">
                       <Relieve of={c} verb="release" />
                       <Relieve of={c} verb="disconnect" />
+                      {c.consumer && c.acked > 0 && <Link href={recallOf(c)}>Recall</Link>}
                     </div>
                   </td>
                 </tr>
@@ -88,6 +89,12 @@ export function Consumers({ of: channel }: { of: string }) {
       </Response>
     </Section>
   )
+}
+
+/** Returns the address of the preview of a recall of what a consumer has acked in the day before it was last seen. */
+function recallOf({ channel, consumer, lastSeen }: Schemas['ConsumerActivity']): string {
+  const since = new Date(Date.parse(lastSeen) - 86_400_000).toISOString()
+  return address('/republish', { query: { source: channel, target: channel, ackedBy: consumer, since, again: 'yes' } })
 }
 
 /** Takes the messages from a consumer, or from one of its connections. */
