@@ -21,7 +21,7 @@ select e.position,
        null::bigint[]`
 
 // isChangeSQL selects a channel's events whose kinds are listed in changeStates and, if $4 is true, its deliveries.
-// kinds: leaves + message.dead_lettered + message.recovered + message.routed
+// kinds: leaves + message.dead_lettered + message.recovered + message.routed + message.delivered
 const isChangeSQL = `
       and (e.position between $1 and $2 or e.position < 0)
       and e.channel_id = $3
