@@ -21,6 +21,7 @@ select json_build_object('thenPortion', :n, 'thenOrder', min(order_id), 'thenInv
 select json_build_object('thenTime', to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'));
 
 select leat.ack(q, array(select receipt from leat.poll(q, 1000))) from unnest(array['orders', 'invoices']) q;
+select json_build_object('thenAcked', last_value) from leat.position_seq;
 
 -- Time passes, and the partition ends. The last paragraph does the work of autovacuum.
 select nextval('public.tour_clock');
