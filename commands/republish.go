@@ -112,6 +112,7 @@ const maxSettleWait = time.Hour
 // Page sizes, intervals and timeouts of a republish.
 const (
 	republishPage    = 5000
+	dryRunPage       = 20_000                 // larger, because a dry run holds no locks
 	republishPause   = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
 	republishTimeout = time.Minute            // how long a page retries while another transaction holds its locks
 )
@@ -280,8 +281,8 @@ func (r *republisher) count(ctx context.Context, req *RepublishRequest) error {
 			selected  []eventstore.MessageID
 			described []SelectedMessage
 		)
-		listing := pgtype.Int4{Int32: int32(min(req.Describe, republishPage)), Valid: req.Selected != nil}
-		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL, []any{r.republish.state, r.actor, republishPage, nil, r.ids, r.skipped, listing},
+		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPage)), Valid: req.Selected != nil}
+		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL, []any{r.republish.state, r.actor, dryRunPage, nil, r.ids, r.skipped, listing},
 			append(r.republish.columns(), &selected, &described)...)
 		if req.Describe -= len(described); err == nil && len(selected) > 0 {
 			err = req.Selected(selected, described)

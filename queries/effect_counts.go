@@ -61,25 +61,40 @@ func (c *EffectCounts) open(ctx context.Context) (err error) {
 	return err
 }
 
+// effectCountsSQL counts the events at the sorted positions $3 by channel, each as often as $3 has it. Its conditions
+// are those of arrivalsAtSQL.
+const effectCountsSQL = `-- queries.effectCounts
+select e.channel_id, sum(width_bucket(e.position, $3::bigint[]) - width_bucket(e.position - 1, $3::bigint[]))
+from leat.events e
+where e.position = any ((select $3::bigint[])::bigint[])
+  and (e.position between $1 and $2 or e.position < 0)
+  and not e.data ? 'corrects'
+group by e.channel_id`
+
 func (c *EffectCounts) add(ctx context.Context, ids []eventstore.MessageID) error {
 	claims, err := c.log.causes(ctx, ids, math.MaxInt32)
 	if err != nil || len(claims) == 0 {
 		return err
 	}
-	causes, positions := make(map[eventstore.Position]int64, len(claims)), make([]eventstore.Position, len(claims))
+	effects := make([]int64, len(claims))
 	for i, claim := range claims {
-		positions[i] = eventstore.Position(claim.effect)
-		causes[positions[i]]++
+		effects[i] = int64(claim.effect)
 	}
-	slices.Sort(positions)
+	slices.Sort(effects)
+	var (
+		id eventstore.ChannelID
+		n  int64
+	)
 	counts := map[eventstore.ChannelID]int64{}
-	err = c.log.arrivalsAt(ctx, slices.Compact(positions), false, func(e *Event) {
-		if arrivalDataOf(e).Corrects == 0 {
-			counts[e.ChannelID] += causes[e.Position]
+	for _, p := range c.log.parts {
+		first, _ := slices.BinarySearch(effects, int64(p.low))
+		end, _ := slices.BinarySearch(effects, int64(p.high+1))
+		if first == end {
+			continue
 		}
-	})
-	if err != nil {
-		return err
+		if err := c.log.each(ctx, []any{&id, &n}, func() { counts[id] += n }, effectCountsSQL, effects[first], effects[end-1], effects[first:end]); err != nil {
+			return err
+		}
 	}
 	for id, n := range counts {
 		channel, err := c.log.channelOf(ctx, &arrival{channelID: id})

@@ -37,7 +37,7 @@ func Statements() []string {
 		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, configuredSQL, pastPlansSQL, revisionsSQL, channelStatesSQL, outdatedSQL,
 		recentCausesSQL, causedSQL, observedFlowsSQL, latestEffectsSQL,
 		keySQL, keysSQL, backlogsSQL, backlogFrontsSQL, edgesSQL,
-		causesIndexSQL, timeAtSQL, firstEventsSQL, logPartsSQL, unindexedCausesSQL, arrivalsSQL, arrivalsAtSQL, nextEventSQL, claimsSQL, claimsBetweenSQL, channelLifeSQL, nearChangesSQL, lateChangesSQL,
+		causesIndexSQL, timeAtSQL, firstEventsSQL, logPartsSQL, unindexedCausesSQL, arrivalsSQL, arrivalsAtSQL, nextEventSQL, claimsSQL, claimsBetweenSQL, channelLifeSQL, nearChangesSQL, lateChangesSQL, effectCountsSQL,
 		archivedToSQL, erasedSinceSQL, orphansSQL, eventAtSQL, channelThenSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL, vhostsSQL,
 		republishSQL, republishesSQL, statusSQL, streamIDSQL, excerptsSQL, stepsOfPointsSQL, obstaclesSQL, streamSQL, viewsAliveSQL, windowSQL,

@@ -74,14 +74,17 @@ func TestRecallByALimitedUser(t *testing.T) {
 	}
 	team := admin.user("team", "application", may("team.#", "consume", "recover", "read"))
 	bill := admin.publish("team.bills", `{"payload":1,"routingKey":"ann"}`)
+	other := admin.publish("team.bills", `{"payload":2,"delay":"1h"}`)
 	team.must(200, "POST", "/v1/queues/team.bills/ack", fmt.Sprintf(`{"receipts":[%q]}`, team.poll("team.bills", 1)[0].Receipt), header{"Leat-Client": "v42@a"})
 	for _, channel := range []string{"team.invoices", "team.invoices", "secret"} {
-		admin.effect(channel, bill)
+		admin.effect(channel, bill, other)
 	}
 	const recall = `{"source":"team.bills","target":"team.bills","ackedBy":"v42@*","again":true`
 	preview := team.republish(recall + `,"dryRun":true}`).Preview
 	require.Equal(t, []api.RecalledMessage{{MessageID: bill, RoutingKey: "ann", AckedBy: "team/v42@a", AckedAt: preview.Messages[0].AckedAt}}, preview.Messages)
 	require.Equal(t, []api.ChannelEffects{{Channel: "team.invoices", Messages: 2}, {Messages: 1}}, preview.Effects)
+	both := team.republish(fmt.Sprintf(`{"source":"team.bills","target":"team.bills","ids":[%d,%d],"dryRun":true}`, bill, other))
+	require.EqualValues(t, 4, both.Preview.Effects[0].Messages, "an effect counts for each of its causes")
 	for pattern, n := range map[string]int{"v42@*": 1, "team/*@a": 1, "*42*": 1, "42*": 0, "v42@*b": 0} {
 		require.Len(t, read[api.EventPage](team.must(200, "GET", "/v1/events?channel=team.bills&actor="+pattern, "")).Events, n, pattern)
 		require.Equal(t, n == 1, eventstore.IsActor("team/v42@a", pattern), pattern)
