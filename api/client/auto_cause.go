@@ -37,6 +37,19 @@ func WithCauses(ctx context.Context, ids ...domain.MessageID) context.Context {
 	return context.WithValue(ctx, causesKey{}, contextCauses{ids: slices.Clone(ids)})
 }
 
+// WithCausesFrom is WithCauses for messages of a known log. A broker of another log keeps them as foreign causes, and
+// does not look them up. If log is "", it is the same as WithCauses.
+func WithCausesFrom(ctx context.Context, log domain.LogID, ids ...domain.MessageID) context.Context {
+	known := make([]handled.Message, len(ids))
+	for i, id := range ids {
+		known[i] = handled.Message{Log: log, ID: id}
+	}
+	if log != "" {
+		ctx = handled.With(ctx, append(known, handled.In(ctx)...), func(m *handled.Message) handled.Message { return *m })
+	}
+	return WithCauses(ctx, ids...)
+}
+
 // Causes returns the default CausedBy of messages that this client publishes with ctx: the ids from WithCauses, or the
 // message that Consume or Subscribe passed to a handler with ctx. The latter requires that the receiving client has the
 // same URL and credentials, and that the broker records causes.

@@ -1,14 +1,17 @@
 package cli
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // causeVariable passes the automatic cause to the child process of consume --exec. Its value is a message id, an @, and
@@ -37,8 +40,18 @@ func (e *consumer) causeEnvironment(d api.Delivery) string {
 func (c *call) inheritCause() {
 	text, identity, _ := strings.Cut(os.Getenv(causeVariable), "@")
 	if id, err := eventstore.ParseMessageID(text); err == nil && identity == c.identity {
-		c.cmd.SetContext(client.WithCauses(c.ctx(), id))
+		c.cmd.SetContext(client.WithCausesFrom(c.ctx(), handledLog(id), id))
 	}
+}
+
+// handledLog returns the log of the message that consume --exec has passed to this command, if that is one of the ids.
+// A script may name it as a cause at another broker.
+func handledLog(ids ...eventstore.MessageID) eventstore.LogID {
+	if id, err := eventstore.ParseMessageID(os.Getenv("LEAT_MESSAGE_ID")); err != nil || !slices.Contains(ids, id) {
+		return ""
+	}
+	log, _ := domain.ParseLogID(os.Getenv("LEAT_LOG_ID")) // an older broker has none
+	return log
 }
 
 // noCause is the value of --caused-by that turns the automatic cause off.
@@ -53,15 +66,28 @@ func (c *call) nameCauses(values []string) error {
 	if len(values) == 1 && values[0] == noCause {
 		return nil
 	}
-	var ids []eventstore.MessageID
-	for _, value := range values {
-		named, ok := parseMessageIDs(value)
-		if !ok {
-			return wrongUsage(c.cmd, "--caused-by takes message ids, such as 17,18, or %s; not %q", noCause, value)
+	var (
+		ids []eventstore.MessageID
+		log eventstore.LogID
+	)
+	for i, value := range values {
+		list, suffix, qualified := strings.Cut(value, "@")
+		named, ok := parseMessageIDs(list)
+		of, err := domain.ParseLogID(strings.TrimSpace(suffix))
+		if !ok || qualified && err != nil {
+			return wrongUsage(c.cmd, "--caused-by takes message ids, such as 17,18 or 17,18@LOG_ID, or %s; not %q", noCause, value)
 		}
-		ids = append(ids, named...)
+		if i > 0 && of != log {
+			return wrongUsage(c.cmd, "--caused-by: all causes have to belong to the same log")
+		}
+		ids, log = append(ids, named...), of
 	}
-	c.cmd.SetContext(client.WithCauses(c.ctx(), ids...))
+	if log != "" { // an older broker would take the causes for its own
+		if _, err := c.broker.LogIdentity(c.ctx()); err != nil {
+			return err
+		}
+	}
+	c.cmd.SetContext(client.WithCausesFrom(c.ctx(), cmp.Or(log, handledLog(ids...)), ids...))
 	return nil
 }
 

@@ -38,7 +38,7 @@ func consumeCommand(c *cli) *cobra.Command {
 		Short: "Consume the messages of a queue as they arrive",
 		Long: "Consume the messages of a queue as they arrive, until you interrupt the command. It prints and acks\n" +
 			"each message, or runs another command for it with --exec.\n\n" +
-			"sh runs that command with the payload as its stdin, and with LEAT_QUEUE, LEAT_MESSAGE_ID,\n" +
+			"sh runs that command with the payload as its stdin, and with LEAT_QUEUE, LEAT_MESSAGE_ID, LEAT_LOG_ID,\n" +
 			"LEAT_ROUTING_KEY, LEAT_ATTEMPT, LEAT_CONTENT_TYPE and LEAT_HEADERS (JSON) in its environment.\n" +
 			"Exit code 0 acks the message. After any other exit code, the queue's retry policy applies, and the end of\n" +
 			"the command's stderr is recorded as the reason. The lease is extended while the command runs.\n" +
@@ -248,6 +248,7 @@ func messageEnvironment(d api.Delivery) []string {
 	return []string{
 		"LEAT_QUEUE=" + d.Channel,
 		"LEAT_MESSAGE_ID=" + d.MessageID.String(),
+		"LEAT_LOG_ID=" + string(d.Log),
 		"LEAT_ROUTING_KEY=" + d.RoutingKey,
 		fmt.Sprintf("LEAT_ATTEMPT=%d", d.Attempt),
 		"LEAT_CONTENT_TYPE=" + d.ContentType,

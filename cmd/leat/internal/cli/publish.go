@@ -71,7 +71,7 @@ func publishCommand(c *cli) *cobra.Command {
 	flags.Var(&f.deliverAt, "deliver-at", "time before which the message is not delivered")
 	flags.Var(&f.expiresAt, "expires-at", "time at which the message expires")
 	flags.StringVar(&f.dedupID, "dedup-id", "", "idempotency key: a repeated publish is deduplicated")
-	flags.StringArrayVar(&f.causedBy, "caused-by", nil, "ids of the messages that caused this one, or none (default: under consume --exec, its message)")
+	flags.StringArrayVar(&f.causedBy, "caused-by", nil, "ids of the messages that caused this one, with @ and the log ID if they are in another database, or none (default: under consume --exec, its message)")
 	flags.Int64Var(&f.expected, "expected-version", 0, "version that the key must have in a versioned stream; 0 for a new key")
 	flags.BoolVar(&f.lines, "lines", false, "publish many messages: each line, also of --file, is a JSON payload")
 	flags.StringVar(&f.keyField, "key-field", "", "with --lines: the field of each payload that has its routing key, such as customer.id")

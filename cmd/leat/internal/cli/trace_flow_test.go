@@ -16,6 +16,7 @@ import (
 	"leat/api/client"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
 
@@ -230,6 +231,26 @@ func TestExecCausesWhatItsCommandPublishes(t *testing.T) {
 	elsewhere := clitest.Command(t.Context(), "1", "publish", "effects", "--url", strings.Replace(a.URL, "127.0.0.1", "localhost", 1))
 	require.Zero(t, elsewhere.Code, elsewhere.Errs)
 	require.Empty(t, a.Take("effects").CausedBy)
+
+	// The handled message turns out to be of another log: the URL has moved, or the script names it at another broker.
+	const other = "0123456789abcdef"
+	t.Setenv("LEAT_MESSAGE_ID", a.correction)
+	t.Setenv("LEAT_LOG_ID", other)
+	foreign := func(stdin string, args ...string) string {
+		a.Exits(0, stdin, args...)
+		d := a.Take("effects")
+		require.Empty(t, d.CausedBy, args)
+		return fmt.Sprint(domain.ForeignCausesIn(d.Headers))
+	}
+	require.Equal(t, a.correction+"@"+other, foreign("1", "publish", "effects"))
+	require.Equal(t, a.correction+"@"+other, foreign("1", "publish", "effects", "--lines", "--caused-by", a.correction))
+	require.Equal(t, a.correction+"@"+other, foreign(`{"publish":[{"channel":"effects","messages":[{"payload":1}]}]}`, "transact", "-"))
+	require.Equal(t, "1,2@"+other, foreign("1", "publish", "effects", "--caused-by", "1,2@"+other))
+	a.Publishf("orders", `{"payload":1}`)
+	own := a.Exits(0, "", "consume", "orders", "-n", "1", "--exec", `printf %s "$LEAT_LOG_ID"`).Out
+	require.Equal(t, a.bob, causes("1", "publish", "effects", "--caused-by", a.bob+"@"+own))
+	a.Exits(exitUsage, "1", "publish", "effects", "--caused-by", "1@production")
+	a.Exits(exitUsage, "1", "publish", "effects", "--caused-by", "1@"+other, "--caused-by", "2")
 
 	a.Publishf("orders", `{"payload":1}`)
 	inherited("--no-auto-cause")
