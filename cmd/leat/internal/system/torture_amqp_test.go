@@ -13,8 +13,11 @@ import (
 
 // dialAMQP connects to any broker as a client of RabbitMQ does.
 func (t *torture) dialAMQP(r *rand.Rand) (*rabbit.Connection, *rabbit.Channel, error) {
-	address := t.brokers[r.IntN(len(t.brokers))].amqp.Addr()
-	conn, err := rabbit.DialConfig("amqp://guest:guest@"+address, rabbit.Config{
+	return t.brokers[r.IntN(len(t.brokers))].dialAMQP()
+}
+
+func (b *node) dialAMQP() (*rabbit.Connection, *rabbit.Channel, error) {
+	conn, err := rabbit.DialConfig("amqp://guest:guest@"+b.amqp.Addr(), rabbit.Config{
 		Heartbeat: 2 * time.Second, Dial: func(network, address string) (net.Conn, error) {
 			conn, err := net.DialTimeout(network, address, callWithin)
 			if err == nil {

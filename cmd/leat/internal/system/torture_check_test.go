@@ -160,7 +160,7 @@ func (t *torture) check() {
 	l := &logCheck{torture: t, messages: map[int64]*logged{}, lanes: map[string][]int64{}, fates: map[string]fate{}, recorded: map[string]bool{}}
 	for event, err := range c.StreamEvents(context.WithoutCancel(t.Context()), client.EventsFilter{}) {
 		require.NoError(t, err)
-		if !strings.HasPrefix(event.Channel, scratchPrefix) && !strings.HasPrefix(event.Channel, "aged-") {
+		if !strings.HasPrefix(event.Channel, scratchPrefix) && !strings.HasPrefix(event.Channel, "aged-") && !strings.HasPrefix(event.Channel, pairPrefix) {
 			l.take(event)
 		}
 	}

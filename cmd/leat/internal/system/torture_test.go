@@ -34,7 +34,8 @@ var (
 //
 // torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream, torture_topology_test.go
 // declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
-// torture_check_test.go checks all responses against the log.
+// torture_check_test.go checks all responses against the log. Every fourth round adds a second database
+// (torture_databases_test.go).
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -83,7 +84,11 @@ func TestTorture(t *testing.T) {
 			}).Stop()
 			passed := t.Run("faults", func(t *testing.T) {
 				h := newTorture(t, seed, randomServer(t, seed))
-				h.run(h.breakThings)
+				if seed%4 == 2 {
+					h.run(func() { h.withSecondDatabase(h.breakThings) })
+				} else {
+					h.run(h.breakThings)
+				}
 			})
 			if passed && *tortureTime > 0 { // in short runs, TestG2F28Promotions covers standby promotions
 				t.Run("promotions", func(t *testing.T) { torturePromotions(t, seed, 2) })
