@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"encoding/csv"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -56,16 +58,19 @@ func readIDFile(in io.Reader, path string) ([]eventstore.MessageID, error) {
 // idHeading matches the heading that a spreadsheet or psql puts above a column of ids.
 var idHeading = regexp.MustCompile(`(?i)^(message|(message[ _-]?)?ids?)$`)
 
-// parseIDList parses ids that are separated by white space, or JSON. Commas and semicolons separate ids only in a list
+// parseIDList parses ids that are separated by white space, a table with a heading, or JSON. Commas and semicolons separate ids only in a list
 // of one line. In several lines they would be columns or thousands separators, whose parts are no ids.
 func parseIDList(text string) (ids []eventstore.MessageID, err error) {
 	if start := strings.TrimSpace(text); strings.HasPrefix(start, "[") || strings.HasPrefix(start, "{") {
 		return parseJSONIDs(text)
 	}
 	lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimRightFunc(text, unicode.IsSpace)), "\n")
+	if err := keepIDColumn(lines); err != nil {
+		return nil, err
+	}
 	for n, line := range lines {
 		line = strings.TrimFunc(line, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,;"'`, r) })
-		if strings.HasPrefix(line, "#") || ids == nil && len(lines) > 1 && idHeading.MatchString(line) {
+		if strings.HasPrefix(line, "#") || ids == nil && strings.ContainsAny(text, "\r\n") && idHeading.MatchString(line) {
 			continue
 		}
 		for word := range strings.FieldsFuncSeq(line, func(r rune) bool { return unicode.IsSpace(r) || len(lines) == 1 && (r == ',' || r == ';') }) {
@@ -79,6 +84,28 @@ func parseIDList(text string) (ids []eventstore.MessageID, err error) {
 		}
 	}
 	return ids, nil
+}
+
+// keepIDColumn reduces the lines of a table to their ids, if its first line has the heading of exactly one column of ids.
+func keepIDColumn(lines []string) error {
+	at := strings.IndexAny(lines[0], ",;\t|")
+	if at < 0 || len(lines) == 1 {
+		return nil
+	}
+	table := csv.NewReader(strings.NewReader(strings.Join(lines, "\n")))
+	table.Comma = rune(lines[0][at])
+	headings, _ := table.Read() // a faulty first line is reported as no id
+	isID := func(heading string) bool { return idHeading.MatchString(strings.TrimSpace(heading)) }
+	column := slices.IndexFunc(headings, isID)
+	if column < 0 || slices.ContainsFunc(headings[column+1:], isID) {
+		return nil
+	}
+	rows, err := table.ReadAll()
+	clear(lines)
+	for i, row := range rows {
+		lines[i+1] = row[column]
+	}
+	return err
 }
 
 // parseJSONIDs parses a sequence of JSON values: ids, objects with a messageId, and arrays of these.
