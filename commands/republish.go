@@ -72,11 +72,15 @@ type republish struct {
 }
 
 const republishColumns = eventstore.RepublishColumns + `,
+       coalesce(r.acked_by, ''),
+       r.again is true,
        r.run,
        case when r.by_offset then 0 else r.last end,
        r::text`
 
-func (r *republish) columns() []any { return append(r.Columns(), &r.run, &r.ends, &r.state) }
+func (r *republish) columns() []any {
+	return append(r.Columns(), &r.AckedBy, &r.Again, &r.run, &r.ends, &r.state)
+}
 
 const planRepublishSQL = `-- commands.planRepublish
 select ` + republishColumns + `

@@ -24,6 +24,7 @@ type Republish struct {
 }
 
 // RepublishColumns is the SQL select list for a row of leat.republishes, aliased as r. Scan it into Republish.Columns.
+// It lacks AckedBy and Again, because the value of an exported constant must not change.
 const RepublishColumns = `r.id,
        (select c.name from leat.channels c where c.id = r.source_id),
        (select c.name from leat.channels c where c.id = r.target_id),
@@ -42,14 +43,12 @@ const RepublishColumns = `r.id,
        end,
        r.finished,
        r.started_at,
-       r.changed_at,
-       coalesce(r.acked_by, ''),
-       r.again is true`
+       r.changed_at`
 
 // Columns returns the scan destinations for a row selected with RepublishColumns.
 func (r *Republish) Columns() []any {
 	return []any{
 		&r.ID, &r.Source, &r.Target, &r.From, &r.To, &r.Rate, &r.Messages, &r.Bytes, &r.Copies, &r.Dead, &r.Unroutable, &r.Gone,
-		&r.Done, &r.Finished, &r.StartedAt, &r.ChangedAt, &r.AckedBy, &r.Again,
+		&r.Done, &r.Finished, &r.StartedAt, &r.ChangedAt,
 	}
 }

@@ -15,8 +15,10 @@ type RepublishesFilter struct {
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
 }
 
+const republishColumns = eventstore.RepublishColumns + `, coalesce(r.acked_by, ''), r.again is true`
+
 const republishesSQL = `-- queries.Republishes
-select ` + eventstore.RepublishColumns + `
+select ` + republishColumns + `
 from leat.republishes r
 where r.id < $1
 order by r.id desc
@@ -44,7 +46,7 @@ func (q *Queries) Republishes(ctx context.Context, f RepublishesFilter) (page []
 }
 
 const republishSQL = `-- queries.Republish
-select ` + eventstore.RepublishColumns + `
+select ` + republishColumns + `
 from leat.republishes r
 where r.id = $1`
 
@@ -59,5 +61,5 @@ func (q *Queries) Republish(ctx context.Context, id eventstore.Position) (events
 }
 
 func scanRepublish(row pgx.CollectableRow) (r eventstore.Republish, err error) {
-	return r, row.Scan(r.Columns()...)
+	return r, row.Scan(append(r.Columns(), &r.AckedBy, &r.Again)...)
 }

@@ -93,7 +93,8 @@ func TestRecallByALimitedUser(t *testing.T) {
 	done := team.republish(recall + `}`)
 	require.Equal(t, done.ID.String(), api.RecallOf(team.poll("team.bills", 1)[0].Headers))
 	path := fmt.Sprint("/v1/republishes/", done.ID)
-	team.must(200, "GET", path, "")
+	require.Equal(t, done, read[api.Republish](team.must(200, "GET", path, "")))
+	require.True(t, done.Again)
 	team.must(200, "POST", path+"/resume", "")
 
 	team.must(403, "POST", "/v1/republishes", `{"source":"team.bills","target":"team.invoices"}`)
