@@ -82,6 +82,7 @@ func SealOf(s *domain.Seal, at time.Time) *Seal {
 type Log struct {
 	Begin      domain.Position `json:"begin" doc:"the log is complete from this position on"`
 	Seal       *Seal           `json:"seal,omitempty" doc:"the last seal"`
+	Sealing    bool            `json:"sealing,omitempty" doc:"true: this broker seals the log periodically"`
 	Partitions []LogPartition  `json:"partitions" nullable:"false"`
 }
 

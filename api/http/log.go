@@ -22,7 +22,9 @@ func (s *server) getLog(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.LogOf(state, api.SealOf(seal, at)))
+	log := api.LogOf(state, api.SealOf(seal, at))
+	log.Sealing = s.Log.Sealed
+	return c.respond(http.StatusOK, log)
 }
 
 var sealDoc = operation{

@@ -1,5 +1,17 @@
 import { expect, expectAccessible, test } from './broker'
 
+test('a log without a seal says whether the broker will seal it', async ({ page, broker }) => {
+  const log = await broker.api('GET', '/v1/log')
+  for (const [json, advice] of [
+    [{ ...log, seal: undefined }, 'wait until the broker seals it'],
+    [{ ...log, seal: undefined, sealing: undefined }, 'start the broker with --seal 1m'],
+  ]) {
+    await page.route('**/v1/log', (route) => route.fulfill({ json }))
+    await page.goto('/proof')
+    await expect(page.getByText('The log has no seal yet.')).toContainText(advice)
+  }
+})
+
 test('the chain proves that nobody changed the log', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/proven', {})
   const [id] = await broker.publish('proven', { payload: 1 })

@@ -1186,6 +1186,8 @@ class Log(TypedDict):
     partitions: list[LogPartition]
     seal: NotRequired[Seal]
     """the last seal"""
+    sealing: NotRequired[bool]
+    """true: this broker seals the log periodically"""
 
 
 class LogCheckpoint(TypedDict):

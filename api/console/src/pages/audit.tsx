@@ -30,9 +30,9 @@ export default function Audit() {
   return (
     <Page title="Audit" about="A seal has a digest of all events before it. So a change of the past breaks the chain of seals.">
       <Response of={log}>
-        {({ begin, partitions, seal }) => (
+        {({ begin, partitions, seal, sealing }) => (
           <>
-            <LastSeal of={seal} />
+            <LastSeal of={seal} automatic={sealing} />
             <Verify />
             <Section title="Log partitions">
               <Table
@@ -63,7 +63,7 @@ export default function Audit() {
   )
 }
 
-function LastSeal({ of: seal }: { of?: Schemas['Seal'] }) {
+function LastSeal({ of: seal, automatic }: { of?: Schemas['Seal']; automatic?: boolean }) {
   const command = (
     <Command
       label="Seal now"
@@ -87,7 +87,10 @@ function LastSeal({ of: seal }: { of?: Schemas['Seal'] }) {
           </p>
         </>
       ) : (
-        <p class="empty">The log has no seal yet. Seal it now, or start the broker with --seal 1m.</p>
+        <p class="empty">
+          The log has no seal yet. Seal it now, or{' '}
+          {automatic ? 'wait until the broker seals it by itself' : 'start the broker with --seal 1m'}.
+        </p>
       )}
     </Section>
   )
