@@ -27,9 +27,9 @@
 // removes a header, AMQP consumers get that change. The new value has a JSON type, and the other headers keep their
 // AMQP types as long as amqp-properties is passed on.
 //
-// A program that republishes a delivery with all its headers also repeats leat-caused-by. It has to remove that header
-// before it forwards the message to another Leat database, whose IDs mean other messages. An ordinary header of that
-// name, set over HTTP or SQL, is not delivered.
+// A program that republishes a delivery with all its headers also repeats leat-caused-by, and leat-log, which names
+// the log of those IDs. So another Leat database keeps them as foreign causes. An ordinary header named leat-caused-by,
+// set over HTTP or SQL, is not delivered.
 //
 // # Rare differences from RabbitMQ
 //
