@@ -58,12 +58,8 @@ language sql set search_path = '' as $$
     delete from leat.log_identity;
     insert into leat.log_identity (id, name)
     select e.data ->> 'log', coalesce(e.data ->> 'log_name', '')
-    from (
-        select r.position, r.data from leat_core.rare_log('{channel.declared,catalog.snapshot}') r
-        union all
-        select n.position, n.data from leat.events n where n.channel_id is null and n.message_ids is not null and n.kind = 'log.named'
-    ) e
-    where e.data ? 'log'
+    from leat.events e
+    where e.kind in ('channel.declared', 'catalog.snapshot', 'log.named') and e.data ? 'log'
     order by e.position desc
     limit 1;
     select leat_core.open_log();
