@@ -32,7 +32,6 @@ var ownLists = map[string]string{
 	"message.copied message.delivered":                                          "what an exchange never has",
 	"message.erased message.routed":                                             "what can name messages of a deleted channel",
 	"access.read republish.advanced republish.finished republish.resumed":       "what can refer to a deleted channel in its data",
-	"message.published schedule.declared":                                       "what a backup can revive",
 	"message.dead_lettered message.recovered":                                   "what turns a message dead or alive in the statistics",
 	"message.altered message.dead_lettered message.delivered message.recovered": "what the statistics follow between arrival and end",
 
