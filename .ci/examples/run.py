@@ -25,7 +25,7 @@ PORTS: tuple[str, ...] = "8080", "8443", "8444", "9099", "5672", "4222", "9092" 
 PORTS += tuple(map(str, range(8331, 8339)))  # ports of the SeaweedFS object store
 SEAWEEDFS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "leat/seaweedfs/bin"
 MAKE = re.compile(r"^make (run|build|test\S*|torture)\b.*\n", re.M)
-PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/\S+")
+PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/[\w-]+\.\w+")
 
 
 def wait_until(condition: Callable[[], bool], every: float = 0.02) -> None:
@@ -188,6 +188,8 @@ def follow(page: Page, broker: Broker, commands: Callable[[], dict[str, str]]) -
                 programs.unchecked(f"{page.name}:{step.line}, because there is no Prometheus")
                 continue
             script = broker.local(step.script)
+            if unknown := [command for command in PROGRAM.findall(script) if command.split()[-1] not in page.programs]:
+                raise Failure(f"{page.name}:{step.line}: the page has no program for {unknown[0]}")
             if any(command not in commands() for command in PROGRAM.findall(script)):
                 continue  # programs.build has already reported the failure
             try:
