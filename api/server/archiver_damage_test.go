@@ -77,6 +77,33 @@ func TestErasureAroundADamagedFile(t *testing.T) {
 	require.NotContains(t, s.archived(), "Ada")
 }
 
+// The oldest file has the channel's declaration, which a lookup of a later message can do without.
+func TestLookupsAroundADamagedFile(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	lost := s.id(`select leat.publish('q', '1')`)
+	file := s.add("Ada")
+	later := s.id(`select leat.publish('q', '2')`)
+	s.add("Bob")
+	s.endPartition()
+	require.NoError(t, s.archive())
+	require.Positive(t, s.drop())
+	require.NoError(t, s.archive())
+	s.flipBit(file)
+
+	reader, err := archive.NewReader(t.Context(), s.dir)
+	require.NoError(t, err)
+	for _, q := range []*queries.Queries{s.queries, queries.OfArchive(reader)} {
+		_, err = q.Message(t.Context(), lost)
+		require.ErrorIs(t, err, errDamaged)
+		_, err = q.Message(t.Context(), later)
+		require.NoError(t, err)
+		found, err := q.Find(t.Context(), queries.FindFilter{RoutingKey: new("Bob")}, nil)
+		require.NoError(t, err)
+		require.Len(t, found.Messages, 1)
+	}
+}
+
 // restored restores the archive into a new database, whose broker archives to a new directory.
 func (s *tiers) restored(config archive.RestoreConfig) (*tiers, archive.Restored) {
 	config.Dir = s.dir

@@ -65,7 +65,7 @@ func skippingDamage(do func(c *call) error) func(c *call) error {
 		if len(details) == 0 || c.ctx().Err() != nil {
 			return err
 		}
-		if err != nil {
+		if err != nil && exitCode(err) != exitNothing {
 			c.cmd.PrintErrln("leat: without the damaged files:", plain(err.Error()))
 		}
 		return api.NewProblem(eventstore.ArchiveDamaged, strings.Join(details, " ")+" The result leaves out what happened there.")

@@ -28,6 +28,7 @@ type NDJSONCodec struct {
 	Skip func(line []byte) bool // reports lines that can be skipped without decoding; may be nil
 }
 
+// Extension implements Codec.
 func (NDJSONCodec) Extension() string { return ".ndjson.zst" }
 
 func (NDJSONCodec) Write(to io.Writer) (io.WriteCloser, error) {
@@ -123,6 +124,7 @@ func (NDJSONCodec) Chunks(file io.ReaderAt, size int64) (list []Chunk, at int64,
 	return list, at, nil
 }
 
+// Open implements Codec.
 func (NDJSONCodec) Open(file io.ReaderAt, _ int64, _ int, c *Chunk) (ChunkReader, error) {
 	return newFrameReader(io.NewSectionReader(file, c.Offset, c.Size))
 }

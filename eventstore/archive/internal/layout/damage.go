@@ -107,6 +107,9 @@ func (d *DamageList) Of(f *File) *FileError {
 	return d.files[f.Name]
 }
 
+// Has reports whether a file is in the list.
+func (d *DamageList) Has(f *File) bool { return d.Of(f) != nil }
+
 // List returns the damaged files in the order of the log.
 func (d *DamageList) List() []*FileError {
 	d.mu.Lock()

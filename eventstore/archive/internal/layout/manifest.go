@@ -16,6 +16,7 @@ import (
 	"leat/eventstore/archive/internal/storage"
 )
 
+// The name of the manifest, and its format.
 const (
 	ManifestName   = "manifest.json"
 	manifestFormat = "leat-archive-1"

@@ -11,6 +11,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/wire"
 )
 
@@ -265,6 +266,23 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 			return c, nil
 		}
 	}
+	// The oldest file has most declarations. Its damage must not fail the lookups of all later messages, if a catalog
+	// snapshot knows the channel too.
+	outer, damage := s.skipped, new(layout.DamageList)
+	s.skipped = damage
+	c, err := s.findChannel(name, at)
+	if s.skipped = outer; err == nil && (c.Declared > 0 || c.Kind == "" || s.reader.erasing) {
+		if outer == nil {
+			err = s.failed(damage.Err())
+		} else {
+			outer.Add(damage.Err())
+		}
+	}
+	s.channels[name] = append(s.channels[name], c)
+	return c, err
+}
+
+func (s *Snapshot) findChannel(name string, at eventstore.Position) (*Channel, error) {
 	c := &Channel{name: name}
 	q := Search{High: at, backwards: true, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey(name)) }}
 	err := Each(s, q, func(e *wire.Event) (bool, error) {
@@ -280,7 +298,6 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 	if err == nil && c.Declared == 0 {
 		err = s.fromSnapshot(c, at)
 	}
-	s.channels[name] = append(s.channels[name], c)
 	return c, err
 }
 

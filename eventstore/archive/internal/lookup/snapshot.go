@@ -126,7 +126,7 @@ func (s *Snapshot) skip(f *indexedFile, failure error) error {
 	if failure = f.Blame(failure); s.skipped == nil {
 		return s.failed(failure)
 	}
-	if errors.Is(failure, fs.ErrNotExist) && s.skipped.Of(&f.File) == nil { // an erasure may have replaced the file, which is no damage
+	if errors.Is(failure, fs.ErrNotExist) && !s.skipped.Has(&f.File) { // an erasure may have replaced the file, which is no damage
 		m, err := layout.ReadManifest(s.dir)
 		if err != nil || !slices.ContainsFunc(m.Files, func(listed layout.File) bool { return listed.Name == f.Name }) {
 			return s.failed(cmp.Or(err, failure))
@@ -142,7 +142,7 @@ func (s *Snapshot) index(f *indexedFile) (*index.Index, error) {
 	}
 	x, err := f.ReadIndex(s.dir)
 	if err = cmp.Or(err, s.ctx.Err()); err == nil && (x == nil || s.reader.erasing && !x.Detailed()) {
-		if s.skipped != nil && s.skipped.Of(&f.File) != nil { // do not download a damaged file for each lookup
+		if s.skipped != nil && s.skipped.Has(&f.File) { // do not download a damaged file for each lookup
 			return &index.Index{}, nil
 		}
 		s.dir.bytes.Add(f.Size)
@@ -302,7 +302,7 @@ func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, er
 		}
 		if err != nil {
 			return nil, fmt.Errorf("erase messages in %s: %w", f.Name, err)
-		} else if s.skipped == nil || s.skipped.Of(&f.File) == nil {
+		} else if s.skipped == nil || !s.skipped.Has(&f.File) {
 			intact = append(intact, i)
 		}
 	}

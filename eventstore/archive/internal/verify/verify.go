@@ -86,7 +86,8 @@ func Run(ctx context.Context, config Config) (Verified, error) {
 	v := New(config, dir, &m, damage, func(int64) {})
 	err = v.Run(ctx)
 	for i := 0; err == nil && i < len(m.Files); i++ {
-		if f, indexed := &m.Files[i], false; damage.Of(f) == nil {
+		if f := &m.Files[i]; !damage.Has(f) {
+			var indexed bool
 			if indexed, err = Index(f, dir); !indexed && f.Index != "" {
 				v.Result.Unindexed = append(v.Result.Unindexed, f.Name)
 			}
@@ -160,10 +161,10 @@ func (v *Verifier) suspects(i int) string {
 func (v *Verifier) file(ctx context.Context, i int) error {
 	f := &v.manifest.Files[i]
 	t, open, err := f.OpenTree(v.dir)
-	if v.damage.Of(f) == nil {
+	if !v.damage.Has(f) {
 		err = v.damage.Absorb(ctx, cmp.Or(f.Verify(v.dir), err))
 	}
-	if v.damage.Of(f) != nil {
+	if v.damage.Has(f) {
 		v.damagedTo = f.To
 		return nil
 	} else if err != nil {
