@@ -144,7 +144,9 @@ func TestArchiveDamaged(t *testing.T) {
 		got := broker.Exits(exitFailed, "", "log", "--archive", dir)
 		require.Contains(t, got.Errs, says)
 		require.Contains(t, got.Errs, m.Files[0].Name)
-		require.Empty(t, got.Out)
+		require.NotContains(t, got.Out, `"position":1,`)
+		require.NotContains(t, got.Out, `"position":2,`)
+		require.Contains(t, got.Out, "4712", "the next file is intact")
 	}
 	require.NoError(t, os.Remove(path))
 	require.Contains(t, broker.Exits(exitFailed, "", "log", "--archive", dir).Errs, m.Files[0].Name)
