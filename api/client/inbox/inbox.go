@@ -3,6 +3,7 @@
 package inbox
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -40,7 +41,8 @@ func New(consumer, table string) (*Inbox, error) {
 func (b *Inbox) Create(ctx context.Context, db DB) error { return b.rows.Create(ctx, db) }
 
 // Once runs the effect callback in a transaction and commits it, unless the id was processed before. It reports whether
-// this call committed the effect. An error rolls the transaction back. The effect must not end the transaction.
+// this call committed the effect. An error other than client.ErrStop rolls the transaction back. The effect must not
+// end the transaction.
 //
 // The id is a business key or the message's OriginMessageID. With the latter, a republished message counts as already
 // processed, unless it was recalled with --again. Copies in different channels have the same origin, so give each
@@ -49,7 +51,7 @@ func (b *Inbox) Create(ctx context.Context, db DB) error { return b.rows.Create(
 // Pass the handler's context: Once finds the message there, and with it the log to which its id belongs. After a poll,
 // or for a business key that is a number, use OnceDelivery.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
-	return b.rows.Once(ctx, db, entryIn(ctx, id), effect)
+	return b.once(ctx, db, entryIn(ctx, id), effect)
 }
 
 // OnceDelivery is Once for a given message of a queue. A key other than "" is a business key that is recorded instead of
@@ -60,7 +62,20 @@ func (b *Inbox) OnceDelivery(ctx context.Context, db DB, d api.Delivery, key str
 	if key == "" {
 		entry.Kind, entry.Log, entry.Keys[0] = apptx.MessageID, d.Log, d.OriginMessageID.String()
 	}
-	return b.rows.Once(ctx, db, entry, effect)
+	return b.once(ctx, db, entry, effect)
+}
+
+// once commits an effect that returns client.ErrStop too, because its message is acked.
+func (b *Inbox) once(ctx context.Context, db DB, entry apptx.Entry, effect func(pgx.Tx) error) (bool, error) {
+	var stop error
+	first, err := b.rows.Once(ctx, db, entry, func(tx pgx.Tx) error {
+		err := effect(tx)
+		if handled.Stops(err) {
+			stop, err = err, nil
+		}
+		return err
+	})
+	return first, cmp.Or(err, stop)
 }
 
 // entryIn returns the entry for an id, which may be that of a message of the running handler. It has no kind, because a

@@ -206,7 +206,7 @@ func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h
 			passed++
 			continue
 		}
-		err := r.handle(ctx, tx, m)
+		err := r.handle(ctx, apptx.ForHandler(tx), m)
 		if handled.Stops(err) {
 			r.stopping, err = true, nil // the whole batch counts as handled, so finish it before stopping
 		}

@@ -76,20 +76,16 @@ func (b *Inbox) failed(action string, err error) error {
 
 // Once commits an entry together with its effect, unless it was recorded before. It reports whether it did.
 func (b *Inbox) Once(ctx context.Context, db DB, e Entry, effect func(pgx.Tx) error) (first bool, err error) {
-	var stop error
 	_, err = Run(ctx, db, func(tx pgx.Tx) (err error) {
 		if first, err = b.Enter(ctx, tx, e); err != nil || !first {
 			return err
 		}
-		if err = effect(tx); handled.Stops(err) { // the message counts as handled, so its effect has to commit
-			stop, err = err, nil
-		}
-		return err
+		return effect(tx)
 	})
 	if errors.Is(err, ErrPartialCommit) {
 		err = &client.NackError{Action: "deadLetter", Class: "PartialCommit", Err: err}
 	}
-	return first && err == nil, cmp.Or(err, stop)
+	return first && err == nil, err
 }
 
 // Enter records an entry, and reports whether it is new.
@@ -99,6 +95,9 @@ func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err 
 }
 
 func (b *Inbox) enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
+	if e.Keys[0] == "" { // all messages that lack their key would count as one
+		return false, errors.New("the id is empty")
+	}
 	if err := b.checkReadable(ctx, tx); err != nil {
 		return false, err
 	}
@@ -196,11 +195,14 @@ type Execer interface {
 	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
 }
 
-// Prune forgets the entries that are older than age, and returns their number.
+// Prune forgets the entries that are older than age, and returns their number. It keeps a number that a message ID and a
+// business key share until both are that old.
 func (b *Inbox) Prune(ctx context.Context, db Execer, age time.Duration) (int64, error) {
 	tag, err := db.Exec(ctx, `-- inbox.prune
 		with notes as (delete from `+b.table+` where consumer = $2 and at < clock_timestamp() - $3::interval)
-		delete from `+b.table+` where consumer = $1 and at < clock_timestamp() - $3::interval`, b.consumer, b.notes,
-		pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
+		delete from `+b.table+` entry where consumer = $1 and at < clock_timestamp() - $3::interval and not exists (
+			select from `+b.table+` tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
+			  and tag.at >= clock_timestamp() - $3::interval)`,
+		b.consumer, b.notes, pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
 	return tag.RowsAffected(), b.failed("prune", err)
 }

@@ -40,23 +40,30 @@ func Run(ctx context.Context, db DB, work func(pgx.Tx) error) (lost bool, err er
 	}()
 	shared := &sharedTx{Tx: tx}
 	err, returned = shared.run(ctx, work), true
-	outer, nested := db.(pgx.Tx)
-	if err == nil && nested && shared.reopened {
-		return false, nil // the savepoint is gone, and the caller commits the rest
-	}
-	if err == nil {
+	_, nested := db.(pgx.Tx)
+	switch {
+	case err == nil && !shared.committed:
 		err = tx.Commit(ctx)
 		pgErr, refused := errors.AsType[*pgconn.PgError](err)
 		return err != nil && (!refused || pgErr.SeverityUnlocalized == "FATAL"), err
+	case err == nil: // The beginning is stored, so the rest must be too, whatever becomes of a caller's transaction.
+		if _, err = tx.Exec(ctx, "commit; begin"); err == nil {
+			if !nested {
+				_ = tx.Rollback(ctx) // of the empty transaction; it releases the connection
+			}
+			return false, nil
+		}
 	}
-	if shared.reopened && shared.committed(ctx) {
-		err = fmt.Errorf("%w: %w", ErrPartialCommit, err)
-	}
-	if tx.Rollback(ctx) == nil {
+	if nested && tx.Rollback(ctx) == nil { // the savepoint still exists, so nothing has committed
 		return false, err
 	}
+	if shared.committed || hasCommitted(ctx, tx.Conn(), shared.id) {
+		err = fmt.Errorf("%w: %w", ErrPartialCommit, err)
+	}
 	if nested { // pgx closes the connection by itself, except after a savepoint
-		_ = outer.Conn().Close(ctx)
+		_ = tx.Conn().Close(ctx)
+	} else if tx.Rollback(ctx) == nil {
+		return false, err
 	}
 	timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil // the handler's own timeout also closes the connection
 	return !timedOut, err
@@ -66,10 +73,10 @@ func Run(ctx context.Context, db DB, work func(pgx.Tx) error) (lost bool, err er
 type sharedTx struct {
 	pgx.Tx
 
-	id       int64
-	deferred bool // the application has asked for a commit
-	reopened bool // a statement has ended the transaction, and another has begun
-	err      error
+	id        int64
+	deferred  bool // the application has asked for a commit
+	committed bool // a statement of the application has really committed
+	err       error
 }
 
 func (t *sharedTx) run(ctx context.Context, work func(pgx.Tx) error) error {
@@ -81,20 +88,33 @@ func (t *sharedTx) run(ctx context.Context, work func(pgx.Tx) error) error {
 		return err
 	}
 	// This also fails if the application has swallowed the error of a statement.
-	var intact bool
+	var current, committed bool
 	if err := t.QueryRow(ctx, `-- apptx.intact
-		select txid_current() = $1 or txid_status($1) = 'committed'`, t.id).Scan(&intact); err != nil || intact {
+		select txid_current() = $1, txid_status($1) = 'committed'`, t.id).Scan(&current, &committed); err != nil {
 		return err
 	}
-	return errRolledBack
+	if !current && !committed {
+		return errRolledBack
+	}
+	t.committed = committed
+	return nil
 }
 
-// committed rolls back, and reports whether the application had committed the first transaction.
-func (t *sharedTx) committed(ctx context.Context) (committed bool) {
-	_, _ = t.Tx.Exec(ctx, "rollback")
-	_ = t.QueryRow(ctx, `-- apptx.committed
-		select txid_status($1) = 'committed'`, t.id).Scan(&committed)
+// hasCommitted rolls back, and reports whether a transaction had committed. It leaves an empty transaction open.
+func hasCommitted(ctx context.Context, conn *pgx.Conn, id int64) (committed bool) {
+	_, _ = conn.Exec(ctx, "rollback; begin")
+	_ = conn.QueryRow(ctx, `-- apptx.committed
+		select txid_status($1) = 'committed'`, id).Scan(&committed)
 	return committed
+}
+
+// ForHandler prepares the transaction of Run for the next handler of a batch. Otherwise that handler's rollback would pass
+// for the harmless one that follows a commit.
+func ForHandler(tx pgx.Tx) pgx.Tx {
+	if shared, ok := tx.(*sharedTx); ok {
+		shared.deferred = false
+	}
+	return tx
 }
 
 var commitStatement = regexp.MustCompile(`(?i)^\s*(commit|end)(\s+(work|transaction))?[\s;]*$`)
@@ -105,9 +125,10 @@ func (t *sharedTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.Co
 		return pgconn.NewCommandTag("COMMIT"), t.Commit(ctx)
 	}
 	tag, err := t.Tx.Exec(ctx, sql, args...)
+	t.committed = t.committed || tag.String() == "COMMIT" // note it now, because a lost connection cannot be asked
 	if !errors.Is(err, pgx.ErrTxClosed) && t.Conn().PgConn().TxStatus() == 'I' {
 		_, failure := t.Tx.Exec(context.WithoutCancel(ctx), "begin")
-		t.reopened, t.err = true, cmp.Or(t.err, failure)
+		t.err = cmp.Or(t.err, failure)
 	}
 	return tag, err
 }

@@ -36,9 +36,14 @@ ENTER = """with entry as (insert into {0} (consumer, message) values (%(consumer
 SHARE = """with tag as (insert into {0} (consumer, message) select %(notes)s, %(tag)s
         from {0} where consumer = %(notes)s and message = %(other)s on conflict do nothing returning 1)
     select 1 from tag"""
-PRUNE = """with pruned as (delete from {0} where consumer in (%(consumer)s, %(notes)s)
-        and at < clock_timestamp() - make_interval(secs => %(age)s) returning consumer)
+PRUNE = """with pruned as (delete from {0} entry where consumer in (%(consumer)s, %(notes)s)
+        and at < clock_timestamp() - make_interval(secs => %(age)s) and not exists (
+            select from {0} tag where tag.consumer = %(notes)s
+              and tag.message in ('id:' || entry.message, 'key:' || entry.message)
+              and tag.at >= clock_timestamp() - make_interval(secs => %(age)s))
+        returning consumer)
     select count(*) from pruned where consumer = %(consumer)s"""
+"""keeps a number that a message's id and a business key share until both are old"""
 
 
 def ids_of(message: Message) -> list[str]:
@@ -125,7 +130,8 @@ class Statements:
             await self._add(tx, kind, entries[0])
             return first
         new = [await self._add(tx, kind, entry) for entry in entries]
-        if message and new[-1] and not new[0]:
+        origin = message and (message.fields or {}).get("originMessageId")
+        if message and not new[0] and (new[-1] or (key and origin not in (None, message.id))):
             text = "inbox %s: skipped message %d, a copy of a processed one; to process it, republish it with --again"
             log.warning(text, self._consumer, message.id)
         return all(new)

@@ -19,7 +19,8 @@ T = TypeVar("T")
 
 IDLE = 0
 """libpq's status of a connection without a transaction"""
-INTACT = "select 1 where txid_current() = %(id)s::bigint or txid_status(%(id)s::bigint) = 'committed'"
+INTACT = """select txid_current()::text
+    where txid_current() = %(id)s::bigint or txid_status(%(id)s::bigint) = 'committed'"""
 """also fails if the application has swallowed the error of a statement"""
 COMMITTED = "select 1 where txid_status(%(id)s::bigint) = 'committed'"
 ENDING = re.compile(r"\s*(commit|end|(?P<rollback>rollback|abort))(\s+(work|transaction))?[\s;]*", re.IGNORECASE)
@@ -28,6 +29,8 @@ PARTIAL = "the handler committed its transaction and then failed, so a part of i
 
 busy: dict[int, Transaction] = {}
 """by the id of its connection: each running transaction"""
+calling: dict[int, Transaction] = {}
+"""the same for each transaction that the application's code is using"""
 
 
 class PartialCommit(Nack):
@@ -50,11 +53,15 @@ def guarded(kind: Any) -> Any:
     """Returns a cursor class that defers a COMMIT, and begins a new transaction after a ROLLBACK.
 
     Neither psycopg 2 nor a pipeline notices such a statement, so they would commit each later one by itself.
+    The methods of a psycopg 2 connection cannot be replaced, so the next statement checks how they have ended it.
     """
 
     def execute(self: Any, query: object, *arguments: object, **named: object) -> Any:
         if isinstance(query, str) and (ending := ENDING.fullmatch(query)):
             query = "rollback and chain" if ending["rollback"] else "select"
+        tx = None if hasattr(self, "pgresult") else calling.get(id(self.connection))
+        if tx and query is not INTACT and tx.ended():
+            to_its_end(tx.check)
         return kind.execute(self, query, *arguments, **named)
 
     return type(kind.__name__, (kind,), {"execute": execute})
@@ -70,6 +77,8 @@ class Transaction:
         self.asynchronous = is_async(self.connection)
         self.id = ""
         """PostgreSQL's ID of the transaction, until the commit is sent"""
+        self.committed = False
+        """whether the application is known to have committed by itself"""
         self.autocommit = False
         """whether begin has turned autocommit off"""
 
@@ -92,9 +101,11 @@ class Transaction:
         # Without autocommit, the driver begins a new transaction if the application ends this one. So what the
         # application does after a rollback can be rolled back too.
         if self.connection.autocommit:
-            with suppress(self.connection.ProgrammingError):  # the caller has begun a transaction already
+            try:
                 await self.set_autocommit(False)
                 self.autocommit = True
+            except self.connection.ProgrammingError:  # the caller has begun a transaction, or has a busy pipeline
+                await self.rows("begin")
         [[self.id]] = await self.rows("select txid_current()::text")
 
     async def call(self, effect: Callable[..., object], *arguments: object) -> None:
@@ -103,30 +114,45 @@ class Transaction:
         connection.cursor_factory = guarded(connection.cursor().__class__)
         cursor, attributes = connection.cursor(), getattr(connection, "__dict__", {})
         attributes["commit"] = lambda: asyncio.sleep(0) if self.asynchronous else None
+        attributes["rollback"] = self.restart if self.asynchronous else lambda: to_its_end(self.restart)
+        calling[id(connection)] = self
         try:
             result = effect(cursor, *arguments)
             if inspect.isawaitable(result) != self.asynchronous:
                 raise WrongHandler("the handler must be async if the connection is, and only then")
             await settled(result)
         finally:
-            del attributes["commit"]
+            calling.pop(id(connection), None)  # an inbox in a projector's handler has removed these already
+            attributes.pop("commit", None)
+            attributes.pop("rollback", None)
             connection.cursor_factory = factory
             await settled(cursor.close())
 
-    async def commit(self) -> None:
-        if not await self.rows(INTACT, {"id": self.id}):
+    async def restart(self) -> None:
+        """Rolls back, and begins again at once. Otherwise a transaction block of the application would commit."""
+        await settled(type(self.connection).rollback(self.connection))
+        await self.rows("select")
+
+    async def check(self) -> None:
+        """Raises unless the transaction is still running, or has committed."""
+        if not (rows := await self.rows(INTACT, {"id": self.id})):
             raise RuntimeError(ROLLED_BACK)
+        self.committed = rows[0][0] != self.id
+
+    async def commit(self) -> None:
+        await self.check()
         self.id = ""
         await self.end("commit")
+        self.committed = False
         await self.restore()
 
     async def rollback(self) -> bool:
         """Rolls back, or else closes the connection. Returns whether the application had committed by itself."""
-        clean = committed = False
+        clean, committed = False, self.committed
         try:
             with suppress(Exception):
                 await self.end("rollback")
-                committed = bool(self.id and await self.rows(COMMITTED, {"id": self.id}))
+                committed = committed or bool(self.id and await self.rows(COMMITTED, {"id": self.id}))
                 await self.end("rollback")
                 await self.restore()
                 clean = True

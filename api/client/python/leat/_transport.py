@@ -63,8 +63,8 @@ class Transport:
     ) -> Any:
         data = await self._fetch(method, path, parameters, body, silence, headers)
         result: Any = json.loads(data) if data else None
-        if self._log and path.endswith("/poll"):  # so that Message.of knows the log
-            for delivery in result["deliveries"]:
+        if self._log and method == "POST" and path.endswith("/poll"):  # so that Message.of knows the log
+            for delivery in (result or {}).get("deliveries", ()):
                 delivery["log"] = self._log
         return result
 

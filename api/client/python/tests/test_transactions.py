@@ -19,6 +19,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import psycopg
+import psycopg2
 import pytest
 from conftest import Broker
 from psycopg.conninfo import conninfo_to_dict
@@ -27,7 +28,7 @@ from test_projections import ReadModel
 
 import leat
 
-FIRST, SECOND = (f"insert into effects values ('ENTRY', '{part}')" for part in ("first", "second"))
+FIRST, SECOND, REFUSE = (f"insert into effects values ('ENTRY', '{part}')" for part in ("first", "second", "refuse"))
 COMMITS, FAILS, UNKNOWN, PARTIAL = [True, False], ["error", True, False], ["error", False], ["partial", False]
 """what the attempts at an inbox return"""
 SCENARIOS: dict[str, tuple[list[str], list[Any]]] = {
@@ -40,6 +41,7 @@ SCENARIOS: dict[str, tuple[list[str], list[Any]]] = {
     "rolls back": (["try rollback()"], FAILS),
     "rolls back in SQL": (["rollback"], FAILS),
     "rolls back and begins again": (["rollback and chain"], FAILS),
+    "rolls back, writes and commits": (["try rollback()", FIRST, "commit()"], FAILS),
     "rolls back to a savepoint": (["savepoint s", FIRST, "rollback to savepoint s"], COMMITS),
     "swallows an error": (["try select 1 / 0"], FAILS),
     "swallows an error and rolls back": (["try select 1 / 0", "try rollback()"], FAILS),
@@ -49,12 +51,16 @@ SCENARIOS: dict[str, tuple[list[str], list[Any]]] = {
     "times out": (["time out"], FAILS),
     "swallows a timeout": (["try time out"], FAILS),
     "is cancelled": (["cancel"], FAILS),
-    "is refused at the commit": (["insert into effects values ('ENTRY', 'refuse')"], FAILS),
+    "is refused at the commit": ([REFUSE], FAILS),
     "is cut off before the commit": (["try select pg_terminate_backend(pg_backend_pid())"], FAILS),
     "is cut off during the commit": (["insert into effects values ('ENTRY', 'die')"], FAILS),
     "is cut off after the commit": (["select 'lose the response'"], UNKNOWN),
-    "commits unnoticed and fails": (["commit -- unrecognized", "throw"], PARTIAL),  # last: it ends a projector
+    "commits unnoticed and fails": (["commit -- unrecognized", "throw"], PARTIAL),
+    "commits, begins again and fails": (["commit and chain", "throw"], PARTIAL),
+    "commits unnoticed and is refused": (["commit -- unrecognized", REFUSE], PARTIAL),
 }
+PROJECTED = [*SCENARIOS][: [want for _, want in SCENARIOS.values()].index(PARTIAL) + 1]
+"""a partial commit ends a projector"""
 DEFERRED = "commits and fails"
 """needs a driver whose commit the client can defer, which psycopg 2 is not"""
 POINTS = ["p", "psycopg", "autocommit", "psycopg2", "psycopg2-autocommit"]
@@ -128,7 +134,7 @@ def an_effect_happens_once_and_whole(s: Stage) -> None:
     wrong = {e: got for e, got in attempts.items() if [*map(outcome, got)] != SCENARIOS[e.partition("/")[2]][1]}
     assert len(attempts) > len(SCENARIOS) and not wrong, json.dumps(wrong, indent=1)
     assert {*map(outcome, ends.values())} == {"partial"}, ends
-    entries = [*attempts, *(f"{projector}/{name}" for projector in ends for name in SCENARIOS)]
+    entries = [*attempts, *(f"{projector}/{name}" for projector in ends for name in PROJECTED)]
     expected = Counter(f"{entry} {part}" for entry in entries for part in ("first", "published", "second"))
     expected.subtract(f"{entry} second" for entry in entries if SCENARIOS[entry.partition("/")[2]][1] is PARTIAL)
     found = Counter(model.sql("select entry || ' ' || part from {0}.effects"))
@@ -186,6 +192,11 @@ def test_an_inbox_refuses_what_would_lose_an_effect(broker: Broker, name: str) -
     def stop(_: object) -> None:
         raise leat.Stop
 
+    def start_over(cursor: Any) -> None:
+        db.rollback()
+        with db.transaction():
+            cursor.execute("insert into public.leat_inbox values (%s, 'outer')", [name])
+
     with leat.Client(broker.url) as api, psycopg.connect(api.call("GET", "/v1/status")["databaseUrl"]) as db:
         inbox.create(db)
         wrong: Any
@@ -194,9 +205,33 @@ def test_an_inbox_refuses_what_would_lose_an_effect(broker: Broker, name: str) -
                 inbox.once(db, wrong, print)
         with pytest.raises(RuntimeError, match="another transaction"):
             inbox.once(db, "outer", lambda _: inbox.once(db, "inner", print))
+        with pytest.raises(RuntimeError, match="rolled back"):
+            inbox.once(db, "other", start_over)
         with pytest.raises(leat.Stop):  # its message is acked, so it has to commit
             inbox.once(db, "outer", stop)
         assert not inbox.once(db, "outer", print)
+
+        message = leat.Message.of({"messageId": 17, "routingKey": "", "payload": 1})
+        assert inbox.once(db, message, print)
+        db.execute("update public.leat_inbox set at = at - interval '2 days' where message like '%17'")
+        assert inbox.once(db, "17", print)
+        assert inbox.prune(db, "1d") == 0 and not inbox.once(db, "17", print), "the key is younger than the message"
+
+        api.declare("poll")
+        assert api.call("GET", "/v1/channels/poll")["name"] == "poll"
+
+
+def test_an_inbox_notices_a_commit_before_a_lost_connection(broker: Broker, name: str) -> None:
+    def effect(cursor: Any) -> None:
+        cursor.connection.commit()
+        cursor.execute("select pg_terminate_backend(pg_backend_pid())")
+
+    inbox = leat.Inbox(name, "public.leat_inbox")
+    with leat.Client(broker.url) as api:
+        db = psycopg2.connect(api.call("GET", "/v1/status")["databaseUrl"])
+    inbox.create(db)
+    with pytest.raises(leat.Nack, match="a part of its changes"):
+        inbox.once(db, "transfer", effect)
 
 
 def test_sqlalchemy_and_django_share_the_transaction(broker: Broker, name: str, tmp_path: Path) -> None:

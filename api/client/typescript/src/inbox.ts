@@ -85,10 +85,13 @@ export class Inbox {
   /** Forgets the ids that are older than age, such as '7 days', which must exceed any time between two deliveries. */
   async prune(database: Database, age: string): Promise<number> {
     expect('age', age, 'string')
-    const prune = (consumer: string) =>
-      `delete from ${this.table} where consumer = ${consumer} and at < clock_timestamp() - $3::interval`
-    const values = [this.consumer, this.notes, age]
-    return (await guard(database).query(`with notes as (${prune('$2')}) ${prune('$1')}`, values)).rowCount ?? 0
+    const cutoff = 'clock_timestamp() - $3::interval'
+    // Keep a number that a message's id and a business key share until both are old.
+    const prune = `with notes as (delete from ${this.table} where consumer = $2 and at < ${cutoff})
+      delete from ${this.table} entry where consumer = $1 and at < ${cutoff} and not exists (
+        select from ${this.table} tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
+          and tag.at >= ${cutoff})`
+    return (await guard(database).query(prune, [this.consumer, this.notes, age])).rowCount ?? 0
   }
 
   /** Records a message or its business key, and resolves to whether it is new. */
@@ -111,8 +114,9 @@ export class Inbox {
     }
     const first = await add(shared)
     const own = key || shared === String(message.messageId) ? first : await add(String(message.messageId))
-    if (own && !first) {
-      const skipped = `skipped message ${message.messageId}, a copy of a processed one`
+    const { messageId, originMessageId = messageId } = message
+    if (!first && (own || (key && originMessageId !== messageId))) {
+      const skipped = `skipped message ${messageId}, a copy of a processed one`
       console.warn(`leat: inbox ${this.consumer}: ${skipped}; to process it, republish it with --again`)
     }
     return first && own

@@ -76,6 +76,8 @@ export class Transaction {
   /** PostgreSQL's ID of the transaction, until the commit is sent. */
   private id?: unknown
   private open = true
+  /** Whether the application is known to have committed by itself. */
+  private committed = false
   /** The error of a statement whose outcome is unknown. */
   private doubt?: unknown
 
@@ -96,8 +98,10 @@ export class Transaction {
     } catch (error) {
       this.open = false
       this.lost = true
-      const committed = !signal?.aborted && (await abortable(this.rollback(), signal).catch(ignore))
-      throw committed ? new PartialCommit(error) : error
+      if (!signal?.aborted) {
+        await abortable(this.rollback(), signal).catch(ignore)
+      }
+      throw this.committed ? new PartialCommit(error) : error
     } finally {
       if (this.borrowed) {
         this.connection.release?.(failed)
@@ -114,10 +118,12 @@ export class Transaction {
     const result = await work(this.shared())
     this.open = false
     // This also fails if the application has swallowed the error of a statement.
-    const intact = `select where txid_current() = $1 or txid_status($1) = 'committed'`
-    if (!(await connection.query(intact, [this.id])).rowCount) {
+    const intact = `select txid_current()::text as id where txid_current() = $1 or txid_status($1) = 'committed'`
+    const [current] = (await connection.query(intact, [this.id])).rows
+    if (!current) {
       throw new Error('The handler rolled back the transaction that it was given; use a savepoint instead.')
     }
+    this.committed = current.id !== this.id
     if (this.doubt) {
       throw this.doubt
     }
@@ -128,11 +134,10 @@ export class Transaction {
     return result
   }
 
-  /** Resolves to whether the application had committed by itself. */
-  private async rollback(): Promise<boolean> {
+  private async rollback(): Promise<void> {
     await this.connection.query('rollback')
     this.lost = false
-    return Boolean((await this.connection.query(`select where txid_status($1) = 'committed'`, [this.id])).rowCount)
+    this.committed ||= Boolean((await this.connection.query(`select where txid_status($1) = 'committed'`, [this.id])).rowCount)
   }
 
   /** Returns the connection as the application gets it: it defers a commit, and takes no statement after the end. */
@@ -160,7 +165,9 @@ export class Transaction {
       this.doubt ??= error?.message === 'Query read timeout' ? error : undefined
       throw error
     })
-    if (this.open && [result].flat().some(({ command }) => command === 'COMMIT' || command === 'ROLLBACK')) {
+    const commands = [result].flat().map(({ command }) => command)
+    this.committed ||= commands.includes('COMMIT') // note it now, because a lost connection cannot be asked
+    if (this.open && (commands.includes('COMMIT') || commands.includes('ROLLBACK'))) {
       await this.connection.query('begin') // after a rollback to a savepoint, this does nothing
     }
     return result

@@ -79,7 +79,11 @@ test('an inbox checks its arguments, and takes turns on a shared client', async 
     inbox.once(database, 'a', () => {}),
   ])
   assert.deepEqual(outcomes, ['failed', true, true])
-  await inbox.once(database, '17', () => {})
+  await inbox.once(database, { messageId: 17 }, () => {})
+  await database.query(`update public.checked_inbox set at = at - interval '2 days' where message like '%17'`)
+  assert.equal(await inbox.once(database, '17', () => {}), true)
+  assert.equal(await inbox.prune(database, '1 day'), 0, 'the key 17 is younger than message 17')
+  assert.equal(await inbox.once(database, '17', () => {}), false)
   assert.equal(await inbox.prune(database, '0 seconds'), 3, 'it does not count the tag of 17')
   assert.equal((await database.query('table public.checked_inbox')).rowCount, 0)
 
