@@ -59,9 +59,9 @@ type Client struct {
 	asOf           string
 	log            domain.LogID // the log to which the IDs and offsets of requests belong, if known
 	maxAge         time.Duration
-	onDamage       func(*api.Problem)
-	replies        *sync.Map     // the reply queues that this client has declared
-	acksApartUntil *atomic.Int64 // Unix time until which acks are sent separately from polls, for an older broker
+	onDamage       *func(*api.Problem) // a pointer keeps the struct comparable
+	replies        *sync.Map           // the reply queues that this client has declared
+	acksApartUntil *atomic.Int64       // Unix time until which acks are sent separately from polls, for an older broker
 
 	identity      identity
 	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
@@ -143,7 +143,7 @@ func (c *Client) MaxAge(age time.Duration) *Client {
 // result or error may then be wrong, because it ignores the events of these files.
 func (c *Client) SkipDamaged(report func(*api.Problem)) *Client {
 	other := *c
-	other.onDamage = report
+	other.onDamage = &report
 	return &other
 }
 
@@ -220,7 +220,7 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 		return nil, fmt.Errorf("call %s: %w", r.name(), err)
 	}
 	if detail, err := strconv.Unquote(response.Header.Get("Leat-Damaged")); err == nil && c.onDamage != nil {
-		c.onDamage(api.NewProblem(domain.ArchiveDamaged, detail))
+		(*c.onDamage)(api.NewProblem(domain.ArchiveDamaged, detail))
 	}
 	if response.StatusCode >= http.StatusMultipleChoices && response.StatusCode != r.also {
 		defer drain(response)

@@ -114,7 +114,7 @@ func inSteps[T any](ctx context.Context, c *Client, r request, progress func(T))
 			return result, nil
 		}
 		if c.onDamage != nil && json.Unmarshal(line, &last) == nil && last.Error != nil {
-			c.onDamage(last.Error)
+			(*c.onDamage)(last.Error)
 			continue
 		}
 		if err == nil {
