@@ -17,7 +17,7 @@ begin
     end if;
     if not found then
         -- Declarations of the same name wait for each other, so that all of them succeed
-        -- (TestF37DeclaredAtOnce).
+        -- (TestConcurrentDeclarations).
         perform leat_core.lock_topology();
         select c.* into channel from leat.channels c where c.name = wanted.name and c.deleted_at is null;
     end if;

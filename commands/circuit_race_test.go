@@ -14,9 +14,9 @@ import (
 	"leat/commands"
 )
 
-// G5, G4, FS1: publishers, failing consumers, sweeping brokers and an operator work at the
+// G5, G4: publishers, failing consumers, sweeping brokers and an operator work at the
 // same time. Each key is acked in the order of its publishes, without a gap.
-func TestG5G4FS01OrderInSpiteOfFailures(t *testing.T) {
+func TestG5G4OrderInSpiteOfFailures(t *testing.T) {
 	t.Parallel()
 	coolDown := 30 * time.Millisecond
 	b := circuits(t, coolDown, 1)

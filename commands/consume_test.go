@@ -72,8 +72,8 @@ func TestG8BadConsumers(t *testing.T) {
 	require.Equal(t, eventstore.BatchEmpty, refusal(t, err).Code)
 }
 
-// FS5: with a prefetch of 1, the consumer never has more than one message.
-func TestFS5Prefetch(t *testing.T) {
+// With a prefetch of 1, the consumer never has more than one message.
+func TestPrefetchIsNeverExceeded(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
@@ -184,8 +184,8 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 	}
 }
 
-// F2, F3: an expired lease frees its prefetch slot, whatever the consumer does. A late ack changes nothing.
-func TestF02ConsumerDoesNotStarve(t *testing.T) {
+// An expired lease frees its prefetch slot, whatever the consumer does. A late ack changes nothing.
+func TestConsumerDoesNotStarve(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
@@ -233,9 +233,9 @@ func TestConsumerExtends(t *testing.T) {
 	require.WithinRange(t, until, second[0].LeaseUntil, time.Now().Add(brief+time.Second), "the consumer's lease")
 }
 
-// F8, FS3: when a consumer closes, other consumers get its messages at once. This is still
+// When a consumer closes, other consumers get its messages at once. This is still
 // the first attempt.
-func TestFS3CloseReleases(t *testing.T) {
+func TestCloseReleases(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {

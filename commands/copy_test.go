@@ -89,9 +89,9 @@ func TestRetryByACircle(t *testing.T) {
 	b.verify()
 }
 
-// F12: messages expire in two queues that dead-letter to each other. No consumer is involved, so they stop as dead
+// Messages expire in two queues that dead-letter to each other. No consumer is involved, so they stop as dead
 // letters instead of cycling again.
-func TestF12DeadLettersInACircle(t *testing.T) {
+func TestDeadLettersInACircle(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, queue := range []string{"a", "b", "alone"} {

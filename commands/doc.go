@@ -24,8 +24,8 @@
 //
 //   - A claim reads at most 16 MiB of large payloads, but at least one message for each poll. It releases the
 //     other messages (TestPollsOfLargeMessages).
-//   - A Consumer has no more outstanding deliveries than its prefetch, and resumes when leases expire (TestFS5Prefetch,
-//     TestF02ConsumerDoesNotStarve).
+//   - A Consumer has no more outstanding deliveries than its prefetch, and resumes when leases expire (TestPrefetchIsNeverExceeded,
+//     TestConsumerDoesNotStarve).
 //   - Payloads from SQL are stored as the driver sent them, or refused (TestPayloadsFromSQL).
 //   - A broker that stops does not wait for callers that have left (TestStopAfterCallersLeft).
 //

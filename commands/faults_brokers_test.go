@@ -130,9 +130,9 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 	both[1].verify()
 }
 
-// FS1: five sweepers at once cause no deadlock. They count each ended lease and each expiry
+// Five sweepers at once cause no deadlock. They count each ended lease and each expiry
 // once.
-func TestFS01ManySweepers(t *testing.T) {
+func TestManySweepersDoNotDeadlock(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for range 4 {

@@ -15,8 +15,8 @@ import (
 	"leat/eventstore"
 )
 
-// F2: expired leases are detected no matter how many unexpired leases precede them.
-func TestF02ShortLeasesBehindLongOnes(t *testing.T) {
+// Expired leases are detected no matter how many unexpired leases precede them.
+func TestShortLeasesExpireBehindLongOnes(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, q := range []string{"long", "short"} {
@@ -40,9 +40,9 @@ func TestF02ShortLeasesBehindLongOnes(t *testing.T) {
 	require.Equal(t, fmt.Sprint("in_flight:", many), b.states("long"))
 }
 
-// F3, G5: the connection of the last nack is lost. The lease ends and the message is
+// G5: the connection of the last nack is lost. The lease ends and the message is
 // dead-lettered. Its circuit opens, or, if circuits are off, the key continues.
-func TestF03G5ConnectionLostAtNack(t *testing.T) {
+func TestG5ConnectionLostAtNack(t *testing.T) {
 	t.Parallel()
 	for _, circuit := range []bool{true, false} {
 		t.Run(fmt.Sprint(circuit), func(t *testing.T) {
@@ -80,9 +80,9 @@ func loseConnectionAtNack(t *testing.T, b broker) {
 	b.endLeases("f", first...)
 }
 
-// F5: no key, number of keys or payload can make a publish fail because of NOTIFY, neither
+// No key, number of keys or payload can make a publish fail because of NOTIFY, neither
 // through the broker nor from SQL.
-func TestF05PublishAndNotify(t *testing.T) {
+func TestPublishAndNotify(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
@@ -103,9 +103,9 @@ func TestF05PublishAndNotify(t *testing.T) {
 	}
 }
 
-// F11: messages that are nacked at once come back after growing delays, and die after their
+// Messages that are nacked at once come back after growing delays, and die after their
 // last attempt. The log has one event for each settlement.
-func TestF11NackStorm(t *testing.T) {
+func TestNackStormBacksOff(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	const messages, attempts = 1000, 3
@@ -151,9 +151,9 @@ func TestF11NackStorm(t *testing.T) {
 	b.verify()
 }
 
-// F14: each message becomes ready and expires on time, regardless of the messages ahead of it. If the first message of
+// Each message becomes ready and expires on time, regardless of the messages ahead of it. If the first message of
 // a FIFO key expires, the next one is delivered. An expired message is never delivered, even if no sweeper is running.
-func TestF14OwnTimes(t *testing.T) {
+func TestEachMessageHasItsOwnTimers(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
@@ -186,8 +186,8 @@ func TestF14OwnTimes(t *testing.T) {
 	}
 }
 
-// F17: messages of a FIFO key have no priority. No queue accepts a priority out of range.
-func TestF17PriorityIsBounded(t *testing.T) {
+// Messages of a FIFO key have no priority. No queue accepts a priority out of range.
+func TestPriorityIsBounded(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -211,9 +211,9 @@ func TestF17PriorityIsBounded(t *testing.T) {
 	require.Equal(t, []string{"high", "low"}, payloads(b.receive("q", 2)))
 }
 
-// F24: a message with too many attempts goes to the dead letters at its next failure. It
+// A message with too many attempts goes to the dead letters at its next failure. It
 // delays no other message.
-func TestF24AttemptsBeyondTheLimit(t *testing.T) {
+func TestAttemptsBeyondTheLimit(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
@@ -248,8 +248,8 @@ func TestF24AttemptsBeyondTheLimit(t *testing.T) {
 	}
 }
 
-// FS5: only one delivery of a FIFO key is in flight, however many consumers poll.
-func TestFS05OneAtATime(t *testing.T) {
+// Only one delivery of a FIFO key is in flight, however many consumers poll.
+func TestOneDeliveryPerKeyInFlight(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})

@@ -10,9 +10,9 @@ import (
 	"leat/commands"
 )
 
-// F40b, G9: while a session holds an old snapshot, vacuum cannot remove the dead rows of settled messages. Those rows
+// G9: while a session holds an old snapshot, vacuum cannot remove the dead rows of settled messages. Those rows
 // must not increase the reads of a publish, a delivery or an ack.
-func TestF40bHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
+func TestQueueUnderHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
 	for name, most := range map[string]int64{commands.Standard: 0, commands.FIFO: 0, "limited": 1000} {
 		t.Run(name, func(t *testing.T) {
 			b := setup(t)

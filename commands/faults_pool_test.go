@@ -22,11 +22,11 @@ import (
 	"leat/queries"
 )
 
-// F36: everything works through a transaction pooler, in each execution mode without
+// Everything works through a transaction pooler, in each execution mode without
 // lasting prepared statements. Each session forgets everything after each use. (Here pgx
 // resets the session. A real pooler gives the next transaction to another session, which
 // has the same effect.)
-func TestF36Poolers(t *testing.T) {
+func TestCommandsThroughPoolers(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []pgx.QueryExecMode{
 		pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeCacheDescribe, pgx.QueryExecModeDescribeExec,
@@ -132,9 +132,9 @@ func askEverything(t *testing.T, pool *pgxpool.Pool, id eventstore.MessageID) {
 	require.NoError(t, err)
 }
 
-// F37: if a queue is declared twenty times at once, one declaration makes it. Other
+// If a queue is declared twenty times at once, one declaration makes it. Other
 // settings are a conflict.
-func TestF37DeclaredAtOnce(t *testing.T) {
+func TestConcurrentDeclarations(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})

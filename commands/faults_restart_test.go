@@ -299,9 +299,9 @@ func (l *load) readLog() map[eventstore.MessageID]*outcome {
 	return log
 }
 
-// G2, F28: whatever happens to the server, no confirmed publish or ack is lost. Errors are retryable, and the brokers
+// G2: whatever happens to the server, no confirmed publish or ack is lost. Errors are retryable, and the brokers
 // recover by themselves.
-func TestG2F28ServerFaultsUnderLoad_System(t *testing.T) {
+func TestG2ServerFaultsUnderLoad_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	b := wired(t, server.URL())

@@ -198,8 +198,8 @@ func TestLinksRefused(t *testing.T) {
 	require.Equal(t, "sql:leat", b.linkEvents()[0]["actor"])
 }
 
-// F12: a link that makes a cycle is refused, with the path, even through a disabled link.
-func TestLinkCyclesF12(t *testing.T) {
+// A link that makes a cycle is refused, with the path, even through a disabled link.
+func TestLinkCyclesAreRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, q := range []string{"a", "b", "c"} {

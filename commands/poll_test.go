@@ -47,8 +47,8 @@ func TestG8BadPolls(t *testing.T) {
 	}
 }
 
-// FS3: the first delivery is attempt 1, and has all fields of the publish.
-func TestFS3FirstAttempt(t *testing.T) {
+// The first delivery is attempt 1, and has all fields of the publish.
+func TestFirstDeliveryIsAttemptOne(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -104,8 +104,8 @@ func (b broker) waitWaiting() {
 	require.Eventually(b.t, func() bool { return b.Waiting() == 1 }, timeout, time.Millisecond)
 }
 
-// F4: without any wake-up a waiting poll finds the message within a second.
-func TestF04FallbackPoll(t *testing.T) {
+// Without any wake-up a waiting poll finds the message within a second.
+func TestFallbackPollFindsMessages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -272,8 +272,8 @@ func settleSome(deliveries []commands.Delivery) commands.SettleRequest {
 	return settle("q", deliveries...)
 }
 
-// F17: higher priorities come first. With ageing, no message waits for ever.
-func TestF17Priorities(t *testing.T) {
+// Higher priorities come first. With ageing, no message waits for ever.
+func TestHigherPrioritiesComeFirst(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -292,8 +292,8 @@ func TestF17Priorities(t *testing.T) {
 	}, timeout, 10*time.Millisecond, "the low one starves")
 }
 
-// F17: priority ageing also applies to messages copied through a link, even if they are the oldest of their priority.
-func TestF17CopiesAge(t *testing.T) {
+// Priority ageing also applies to messages copied through a link, even if they are the oldest of their priority.
+func TestPriorityAgeingAppliesToCopies(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("from", commands.Standard, commands.PolicyPatch{})

@@ -183,9 +183,9 @@ func TestDedupTellsFieldsApart(t *testing.T) {
 	}
 }
 
-// FS8: of two publishes with one dedupId at the same time, both get the id of the stored
+// Of two publishes with one dedupId at the same time, both get the id of the stored
 // message.
-func TestFS8DedupRace(t *testing.T) {
+func TestConcurrentDuplicatesGetOneID(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -228,8 +228,8 @@ func TestFS8DedupRace(t *testing.T) {
 	require.Equal(t, "ready:1", b.states("q"), "nothing of the refused request is stored")
 }
 
-// F23: payloads are delivered byte for byte, and headers keep their names.
-func TestF23BytesSurvive(t *testing.T) {
+// Payloads are delivered byte for byte, and headers keep their names.
+func TestPayloadBytesSurvive(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -321,9 +321,9 @@ func TestPublishWaitsForHeldDedup(t *testing.T) {
 	require.True(t, second.Messages[0].Duplicate)
 }
 
-// FS8: a repeated publish fails as busy, because another transaction has locked one of its keys. The next repetition
+// A repeated publish fails as busy, because another transaction has locked one of its keys. The next repetition
 // must still be recognized as a duplicate.
-func TestFS8DedupOutlivesBusyRepeat(t *testing.T) {
+func TestDedupOutlivesBusyRepeat(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
@@ -351,9 +351,9 @@ func TestFS8DedupOutlivesBusyRepeat(t *testing.T) {
 	require.Equal(t, "ready:2", b.states("f"))
 }
 
-// FS8: a rejected request stores nothing, so another request in the same transaction can use its dedup IDs without
+// A rejected request stores nothing, so another request in the same transaction can use its dedup IDs without
 // counting as a duplicate.
-func TestFS8NoDuplicateOfRefused(t *testing.T) {
+func TestNoDuplicateOfRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})

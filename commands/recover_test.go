@@ -311,7 +311,7 @@ func TestTwoRecoveriesAtOnce(t *testing.T) {
 }
 
 // A message's time to live ends with its death. A recovered message has none, or a new one.
-func TestF13TTLDoesNotTravelIntoTheDeadLetters(t *testing.T) {
+func TestTTLDoesNotTravelIntoTheDeadLetters(t *testing.T) {
 	t.Parallel()
 	modes(t, func(t *testing.T, b broker) {
 		b.publish("q",

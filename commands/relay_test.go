@@ -134,7 +134,7 @@ func TestRelayRefusals(t *testing.T) {
 
 // A row with a lower offset, or of an older transaction, is committed late. The relay does
 // not skip it. A rollback does not delay the relay.
-func TestF26RelayLateCommits(t *testing.T) {
+func TestRelaySeesLateCommits(t *testing.T) {
 	t.Parallel()
 	b := still(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})

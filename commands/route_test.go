@@ -126,7 +126,7 @@ func words(text string) []string {
 	return strings.Split(text, ".")
 }
 
-func TestTopicsF19(t *testing.T) {
+func TestTopicRouting(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.exchange("e", commands.Topic)
@@ -192,7 +192,7 @@ func TestTopicsF19(t *testing.T) {
 }
 
 // If several patterns lead to a queue, it gets one copy.
-func TestOneCopyF19(t *testing.T) {
+func TestOneCopyForSeveralMatches(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.exchange("e", commands.Topic)
@@ -205,7 +205,7 @@ func TestOneCopyF19(t *testing.T) {
 
 // A pattern with many # and a long key is matched quickly, because each position is
 // examined only once.
-func TestManyHashesF19(t *testing.T) {
+func TestTopicWithManyHashes(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.exchange("e", commands.Topic)
@@ -221,7 +221,7 @@ func TestManyHashesF19(t *testing.T) {
 }
 
 // Patterns of one exchange do not affect another.
-func TestEmptyKeyF18(t *testing.T) {
+func TestEmptyKeyStaysInItsExchange(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for i, name := range []string{"first", "second"} {

@@ -209,8 +209,8 @@ func TestSettlementsOfOneDeliveryMeet(t *testing.T) {
 	}
 }
 
-// F8: the old receipt of an earlier consumer changes nothing.
-func TestF08StaleReceipt(t *testing.T) {
+// The old receipt of an earlier consumer changes nothing.
+func TestStaleReceiptIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
@@ -245,7 +245,7 @@ func TestF08StaleReceipt(t *testing.T) {
 }
 
 // A lease has ended when its time is over, even before a sweep.
-func TestF08ExpiredBeforeTheSweep(t *testing.T) {
+func TestReceiptExpiresBeforeTheSweep(t *testing.T) {
 	t.Parallel()
 	running := setup(t)
 	running.stop() // stop the broker, so that no sweeper handles the expired lease
@@ -352,8 +352,8 @@ func TestNackRetryPolicy(t *testing.T) {
 	b.verify()
 }
 
-// FS9: a retry with a delay, at the last attempt, dead-letters the message at once.
-func TestFS9LastAttemptWithDelay(t *testing.T) {
+// A retry with a delay, at the last attempt, dead-letters the message at once.
+func TestLastAttemptIgnoresRetryDelay(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})

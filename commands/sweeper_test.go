@@ -98,8 +98,8 @@ func TestG3SettlingTwice(t *testing.T) {
 	require.Equal(t, []string{"1"}, texts(t, pool, `select count(*)::text from leat.events where kind = 'message.acked' and channel_id = (leat_core.live_channel('q')).id`))
 }
 
-// F7: while the head of a FIFO key is in flight, no other message of the key is delivered.
-func TestF07HeadHidesItsKey(t *testing.T) {
+// While the head of a FIFO key is in flight, no other message of the key is delivered.
+func TestInvisibleHeadBlocksItsKey(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{"base_delay": "0 s", "max_delay": "0 s"}', 'test')`)
@@ -133,9 +133,9 @@ func TestG4OpenPublishHidesNothing(t *testing.T) {
 	require.Equal(t, []string{"2"}, texts(t, pool, `select convert_from(payload, 'UTF8') from leat.poll('f')`))
 }
 
-// FS8: of two publishes with one dedupId, both get the id of the stored message. Other
+// Of two publishes with one dedupId, both get the id of the stored message. Other
 // content is refused.
-func TestFS08DedupWinnerIsNamed(t *testing.T) {
+func TestDuplicateFromSQLGetsStoredID(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
@@ -146,9 +146,9 @@ func TestFS08DedupWinnerIsNamed(t *testing.T) {
 	require.Equal(t, []string{"1"}, texts(t, pool, `select count(*)::text from leat.queue_messages`))
 }
 
-// F13, F14: each message expires at its own time. If the queue wants this, it goes to the
+// Each message expires at its own time. If the queue wants this, it goes to the
 // dead letters, where messages do not expire.
-func TestF13F14Expiry(t *testing.T) {
+func TestExpiredMessageIsDeadLettered(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'fifo', '{"dead_letter_expired": true, "circuit": false}', 'test')`)
@@ -212,8 +212,8 @@ func TestG4ExpiredBehindTheHead(t *testing.T) {
 	require.Equal(t, []string{"expired", "circuit_open"}, texts(t, pool, `select reason from leat.dead_letters order by message_id`))
 }
 
-// FS9: a nack with a delay, at the last attempt, dead-letters the message at once.
-func TestFS09LastAttempt(t *testing.T) {
+// A nack with a delay, at the last attempt, dead-letters the message at once.
+func TestLastAttemptDeadLettersFromSQL(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"max_deliveries": 1}', 'test')`)

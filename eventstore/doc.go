@@ -14,7 +14,7 @@
 //   - Only an erasure changes events. It removes a message's payload, headers and routing key, and whatever other
 //     events repeat of it (TestG1LogIsAppendOnly; docs/guides/erase.md has the list).
 //   - A reader that waits at the Head learns of every append once it is settled, even without a
-//     notification (TestF26HeadWaitsForTheSettled).
+//     notification (TestHeadWaitsForTheSettledPosition).
 //   - The digests of seals do not depend on versions and settings (TestSealIsStable), and survive dump and restore
 //     (TestChainSurvivesRestore).
 //   - Retention waits for long transactions, and no other transaction waits for it (TestRetentionDoesNotWait).
@@ -29,7 +29,7 @@
 //	                                    └ NOTIFY ─▶ the Notifier of each other broker ─▶ the same
 //	SQL caller ─▶ leat_core.wake ───────────── NOTIFY ─▶ the Notifier of each broker ─▶ the same
 //
-// A broker notifies after its commits, unless it is the only broker (TestF05NotifierShares). A
+// A broker notifies after its commits, unless it is the only broker (TestNotifierShares). A
 // SQL caller notifies in its transaction (TestWakeAtCommit).
 //
 // NOTIFY lets only one transaction of a database commit at a time. When many SQL callers
@@ -38,8 +38,8 @@
 //
 // One connection listens, notifies, and renews the broker's row in leat.brokers every 5 s,
 // which proves that the connection works. Notifications may be lost with a connection. So all
-// polls and streams look for messages after a new connection (TestF04NotifierKilled,
-// TestF04NotifierSilenced). They also look once a second without any notification.
+// polls and streams look for messages after a new connection (TestNotifierReconnectsWhenKilled,
+// TestNotifierReconnectsWhenSilenced). They also look once a second without any notification.
 //
 // # The chain
 //

@@ -11,9 +11,9 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// F26: a waiting reader learns of each append, with or without a notification. It never
+// A waiting reader learns of each append, with or without a notification. It never
 // gets a position above an open append.
-func TestF26HeadWaitsForTheSettled(t *testing.T) {
+func TestHeadWaitsForTheSettledPosition(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})

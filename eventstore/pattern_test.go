@@ -18,8 +18,8 @@ func parsePattern(t require.TestingT, text string) eventstore.Pattern {
 	return p
 }
 
-// TestTopicsF19 in package commands runs the same pattern cases against topic links.
-func TestPatternF19(t *testing.T) {
+// TestTopicRouting in package commands runs the same pattern cases against topic links.
+func TestPatternMatches(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		pattern, key string
@@ -92,7 +92,7 @@ func naiveMatch(pattern, key []string) bool {
 	}
 }
 
-func TestPatternAsNaiveF19(t *testing.T) {
+func TestPatternAgreesWithNaiveMatcher(t *testing.T) {
 	t.Parallel()
 	split := func(text string) []string {
 		if text == "" {
@@ -108,7 +108,7 @@ func TestPatternAsNaiveF19(t *testing.T) {
 }
 
 // A pattern with many # matches a long key quickly.
-func TestPatternManyHashesF19(t *testing.T) {
+func TestPatternManyHashes(t *testing.T) {
 	t.Parallel()
 	few := parsePattern(t, "#.#.#.#.#.x")
 	many := parsePattern(t, strings.Repeat("#.a.", 60)+"#")

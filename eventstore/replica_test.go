@@ -142,7 +142,7 @@ func TestReplica_System(t *testing.T) {
 		require.Eventually(t, func() bool { return replica.Reach(ctx) == nil && replica.Ready() }, time.Minute, 10*time.Millisecond)
 	}
 
-	// F26: a reader on a standby misses no event that commits late.
+	// A reader on a standby misses no event that commits late.
 	var writers sync.WaitGroup
 	for range 20 {
 		writers.Go(func() { write(ctx, t, pool) })

@@ -254,7 +254,7 @@ func TestRetentionAndChain(t *testing.T) {
 	require.EqualValues(t, 2*smallPartition+1, faults[0].From)
 }
 
-// F40b: while a user's long transaction prevents the deletion of a partition, other clients
+// While a user's long transaction prevents the deletion of a partition, other clients
 // can still publish.
 func TestRetentionDoesNotWait(t *testing.T) {
 	t.Parallel()

@@ -66,7 +66,7 @@ func write(ctx context.Context, t *testing.T, pool *pgxpool.Pool) {
 	}
 }
 
-// F26: positions may commit out of order, but a reader that stops at the settled position
+// Positions may commit out of order, but a reader that stops at the settled position
 // misses no event. Open transactions that append nothing do not delay the settled position.
 func TestSettledPosition(t *testing.T) {
 	t.Parallel()

@@ -451,7 +451,7 @@ func TestEventsLookAtABoundedPart(t *testing.T) {
 	}
 }
 
-// F26: a reader that continues from its cursor misses no event that commits late.
+// A reader that continues from its cursor misses no event that commits late.
 func TestEventsStopAtSettled(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -136,7 +136,7 @@ func TestG6FanOut(t *testing.T) {
 	}
 }
 
-// F13: a recovered message keeps its id, and may die again. An event about very many
+// A recovered message keeps its id, and may die again. An event about very many
 // messages names them by a range.
 func TestG6RecoveredTwice(t *testing.T) {
 	t.Parallel()

@@ -14,10 +14,10 @@ import (
 	"leat/eventstore"
 )
 
-// F33: messages 1, 2 and 3 are committed, so the subscription continues at 4. A delivery
+// Messages 1, 2 and 3 are committed, so the subscription continues at 4. A delivery
 // without a commit does not count. An existing point keeps its position, whatever the
 // request contains.
-func TestF33CommitNotDelivery(t *testing.T) {
+func TestOnlyCommitsAdvanceAPoint(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(20)
@@ -42,9 +42,9 @@ func TestF33CommitNotDelivery(t *testing.T) {
 	}, l.events())
 }
 
-// FS7: without a start position, a subscription begins at the end of the stream. The stored
+// Without a start position, a subscription begins at the end of the stream. The stored
 // position takes precedence over the request.
-func TestFS7StoredPositionBeatsStart(t *testing.T) {
+func TestStoredPositionBeatsStart(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(5)
@@ -116,8 +116,8 @@ func TestCommitsCoalesce(t *testing.T) {
 
 func name(i int) string { return "p" + string(rune('a'+i)) }
 
-// FS10: a failed flush is repeated as long as a caller waits, and later commits succeed.
-func TestFS10FailedFlushIsTriedAgain(t *testing.T) {
+// A failed flush is repeated as long as a caller waits, and later commits succeed.
+func TestFailedFlushIsTriedAgain(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(10)
@@ -185,9 +185,9 @@ func TestCommitThatFailsAlone(t *testing.T) {
 	}
 }
 
-// F26, for points: a caller cannot commit an offset whose message is not committed yet.
+// A caller cannot commit an offset whose message is not committed yet.
 // After a rollback, the point keeps its position.
-func TestF26NoCommitOfWhatIsNotThere(t *testing.T) {
+func TestNoCommitOfUncommittedOffset(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(3)
@@ -205,7 +205,7 @@ func TestF26NoCommitOfWhatIsNotThere(t *testing.T) {
 
 // Committing an offset must not get more expensive while a long-running transaction prevents PostgreSQL from removing
 // old versions of the cursor's row.
-func TestF40CommitsUnderHeldHorizon_Cost(t *testing.T) { // not parallel: it counts what the database reads
+func TestCommitsUnderHeldHorizon_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	l := newLab(t)
 	l.publish(2000)
 	l.declare("p", earliest)

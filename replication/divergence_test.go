@@ -35,9 +35,9 @@ func (s *stream) lose(from eventstore.Offset, sql string, n int) {
 	s.next = from + eventstore.Offset(n)
 }
 
-// F28: if a database lacks delivered messages, and has others at their offsets, the
+// If a database lacks delivered messages, and has others at their offsets, the
 // subscriptions end with an error.
-func TestF28ReplacedCommits(t *testing.T) {
+func TestReplacedCommitsAreDetected(t *testing.T) {
 	t.Parallel()
 	for name, sql := range map[string]string{"messages": write, "copies": copyIn} {
 		t.Run(name, func(t *testing.T) {
@@ -68,9 +68,9 @@ func TestF28ReplacedCommits(t *testing.T) {
 	}
 }
 
-// F28: if delivered messages are lost and their offsets reused, the hub detects it even without a WAL tail or a dropped
+// If delivered messages are lost and their offsets reused, the hub detects it even without a WAL tail or a dropped
 // connection.
-func TestF28ReplacedCommitsUnnoticed(t *testing.T) {
+func TestReplacedCommitsAreDetectedWithoutTail(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
@@ -80,7 +80,7 @@ func TestF28ReplacedCommitsUnnoticed(t *testing.T) {
 	requireCode(t, ended(t, r.sub), eventstore.OffsetAhead, s.at(5))
 }
 
-// F28: neither retention nor a database outage is mistaken for lost commits.
+// Neither retention nor a database outage is mistaken for lost commits.
 func TestNothingReplaced(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
@@ -97,9 +97,9 @@ func TestNothingReplaced(t *testing.T) {
 	}
 }
 
-// F28: lost commits are detected when the database is replaced by an older copy, even if new publishes bring the stream
+// Lost commits are detected when the database is replaced by an older copy, even if new publishes bring the stream
 // back to its former length.
-func TestF28EarlierCopy_System(t *testing.T) {
+func TestEarlierCopyIsDetected_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	pool, err := dbtest.Connect(ctx, server.URL())

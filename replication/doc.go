@@ -61,7 +61,7 @@
 //	join ─▶ join_point ─▶ membership: its leases, commit, leave
 //	Run, once a second and after a change ─▶ beat, renew, release, look: one statement each for all members
 //
-// The broker repeats a commit while the database fails (TestFS10…), and until the table shows the messages that the
+// The broker repeats a commit while the database fails (TestFailedFlushIsTriedAgain), and until the table shows the messages that the
 // tail has announced (TestCommitBeforeSnapshotsShow). A transaction that locks a cursor delays only the commits that
 // need this cursor (TestG9Held…).
 //
@@ -87,7 +87,7 @@
 // heartbeat of its broker, which is one row for all of them (TestIdleLeases). A member stops delivering 4 s before the
 // end of its lease, or when a look fails, until its broker has looked again (TestG7GroupSilence).
 // A broker that was suspended, or whose database crashed, continues with the partitions that no other member has
-// taken (TestSleepingBroker, TestF28MembersComeBackAfterCrash).
+// taken (TestSleepingBroker, TestMembersComeBackAfterCrash).
 //
 // Offsets count the messages of all partitions. So the cursor of a partition without new
 // messages falls behind, although its member has read everything. If all messages of the
@@ -99,7 +99,7 @@
 //
 // # When things fail
 //
-// Subscriptions wait while the database is unavailable, and then continue (TestF28DatabaseAway).
+// Subscriptions wait while the database is unavailable, and then continue (TestSubscribersOutlastDatabaseOutage).
 //
 // After a restore of the database, streams have another epoch (eventstore.NoticeRestore). Subscriptions
 // that had lost messages end with epoch_changed, and the others with a retryable error (restored.go).
@@ -111,10 +111,10 @@
 //
 //   - If other messages have these offsets, the subscriptions of the stream end with
 //     offset_ahead, which gives the first such offset. A commit of a lost message ends in the
-//     same way (TestF28ReplacedCommits, TestF28EarlierCopy).
+//     same way (TestReplacedCommitsAreDetected, TestEarlierCopyIsDetected).
 //   - If the stream ends before the mark for 10 s, and no running publish explains that, the
 //     subscriptions end with offset_ahead, too, which gives the end of the stream
-//     (TestF28LostCommits, TestNothingLostYet).
+//     (TestLostCommitsEndSubscriptions, TestNothingLostYet).
 //
 // The hub cannot notice this for a consumer that was not connected at that time and resumes
 // from an offset of its own.

@@ -468,9 +468,9 @@ func (g *group) work(l lab, m replication.Member, at map[int]int, n int) {
 	}
 }
 
-// F28: after a crash of PostgreSQL, all members keep their partitions and positions, and
+// After a crash of PostgreSQL, all members keep their partitions and positions, and
 // all commits are still there.
-func TestF28MembersComeBackAfterCrash_System(t *testing.T) {
+func TestMembersComeBackAfterCrash_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, nil)
 	pool, err := dbtest.Connect(ctx, server.URL())
@@ -513,10 +513,10 @@ func TestF28MembersComeBackAfterCrash_System(t *testing.T) {
 	refused(t, eventstore.PointTaken, ends(t, alone))
 }
 
-// F28: after a crash, the database may have an unconfirmed commit, or lack a confirmed one. Readers continue from their
+// After a crash, the database may have an unconfirmed commit, or lack a confirmed one. Readers continue from their
 // positions, and get no message twice. If the database no longer knows a reader, a reader without a group has to
 // reconnect, and a group member gets new leases.
-func TestF28MembersComeBackInTheMiddle(t *testing.T) {
+func TestMembersComeBackInTheMiddle(t *testing.T) {
 	t.Parallel()
 	for _, next := range []eventstore.Offset{13, 2, 20, 50} {
 		t.Run(next.String(), func(t *testing.T) {

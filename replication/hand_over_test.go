@@ -103,7 +103,7 @@ func pause(ctx context.Context, n int) {
 	}
 }
 
-// G7, F26: every subscriber gets every offset once and in order, while transactions commit and roll back, and the tail
+// G7: every subscriber gets every offset once and in order, while transactions commit and roll back, and the tail
 // loses, repeats or delays messages. The ring buffers are very small, and some subscribers are slow or keep
 // reconnecting.
 func TestG7HandOverIsExact(t *testing.T) {

@@ -14,9 +14,9 @@ import (
 	"leat/replication"
 )
 
-// F28: while a server is down after a crash, subscribers wait. They continue by themselves
+// While a server is down after a crash, subscribers wait. They continue by themselves
 // with the next message.
-func TestF28DatabaseAway_System(t *testing.T) {
+func TestSubscribersOutlastDatabaseOutage_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, nil)
 	pool, err := dbtest.Connect(ctx, server.URL())
@@ -47,9 +47,9 @@ func TestF28DatabaseAway_System(t *testing.T) {
 	ahead.until(3010)
 }
 
-// F35: subscribers that never read do not slow down other subscribers, and need a bounded
+// Subscribers that never read do not slow down other subscribers, and need a bounded
 // memory. If they read later, they miss no message.
-func TestF35NeverReads(t *testing.T) {
+func TestSubscriberThatNeverReads(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	const (

@@ -31,9 +31,9 @@ func (s *stream) at(n eventstore.Offset) *eventstore.StreamPosition {
 	return &eventstore.StreamPosition{Epoch: s.epoch, Offset: n}
 }
 
-// F33, G7: a subscriber resumes after its last commit. Messages that were only delivered or
+// G7: a subscriber resumes after its last commit. Messages that were only delivered or
 // acked come again.
-func TestF33ResumesBehindCommit(t *testing.T) {
+func TestResumesBehindCommit(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
 	s.append(10)

@@ -11,9 +11,9 @@ import (
 	"leat/replication"
 )
 
-// F28: a restarted server or a promoted standby may lack messages that the tail has announced. The subscriptions end
+// A restarted server or a promoted standby may lack messages that the tail has announced. The subscriptions end
 // with the current end of the stream. New subscriptions get the messages that exist.
-func TestF28LostCommits(t *testing.T) {
+func TestLostCommitsEndSubscriptions(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	hub := startHub(t, replication.HubConfig{Pool: pool, LostAfter: time.Second})

@@ -92,9 +92,9 @@ func TestNotifierRefusesBadURL(t *testing.T) {
 	require.ErrorContains(t, n.Run(ctx), "parse URL of the notifier")
 }
 
-// F4: if its backend is killed, a notifier listens again. It wakes all channels, because it
+// If its backend is killed, a notifier listens again. It wakes all channels, because it
 // may have missed notifications. It can still notify other brokers.
-func TestF04NotifierKilled(t *testing.T) {
+func TestNotifierReconnectsWhenKilled(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	a, b := listen(t, address, "a"), listen(t, address, "b")
@@ -117,9 +117,9 @@ func TestF04NotifierKilled(t *testing.T) {
 	}
 }
 
-// F4: while a connection is dead without an error, a waiting poll needs up to a second. The
+// While a connection is dead without an error, a waiting poll needs up to a second. The
 // notifier notices this, and works again after the connection does.
-func TestF04NotifierSilenced(t *testing.T) {
+func TestNotifierReconnectsWhenSilenced(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	way, address := newProxy(t, pool)
@@ -243,10 +243,10 @@ func subscribe(t *testing.T, pool *pgxpool.Pool) (next func() string) {
 	}
 }
 
-// F5: a single broker sends no notifications. With several brokers, a notification stays
+// A single broker sends no notifications. With several brokers, a notification stays
 // below the limit of 8,000 bytes for any number of channels. Commits at the same time share
 // a notification.
-func TestF05NotifierShares(t *testing.T) {
+func TestNotifierShares(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	next := subscribe(t, pool)
@@ -338,8 +338,8 @@ func startNode(t *testing.T, pool *pgxpool.Pool, address, id string) *node {
 	return n
 }
 
-// F4: a publish by a broker or a SQL caller wakes a poll that waits at another broker.
-func TestF04BrokersWakeEachOther(t *testing.T) {
+// A publish by a broker or a SQL caller wakes a poll that waits at another broker.
+func TestBrokersWakeEachOther(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	a, b := startNode(t, pool, address, "a"), startNode(t, pool, address, "b")

@@ -19,9 +19,9 @@ import (
 	"leat/replication"
 )
 
-// F36: points work through a transaction pooler, in each pgx mode that does not keep
+// Points work through a transaction pooler, in each pgx mode that does not keep
 // prepared statements.
-func TestF36PointsThroughPoolers(t *testing.T) {
+func TestPointsThroughPoolers(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []pgx.QueryExecMode{
 		pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeCacheDescribe, pgx.QueryExecModeDescribeExec,

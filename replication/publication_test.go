@@ -51,9 +51,9 @@ func whole(t *testing.T, pool *pgxpool.Pool) bool {
 		left join pg_publication_tables t on t.pubname = p.pubname`)
 }
 
-// F32: an operator alters the publication while a tail is running. The tail notices each change within seconds, logs
+// An operator alters the publication while a tail is running. The tail notices each change within seconds, logs
 // it, and recreates the publication. Subscribers miss no message.
-func TestF32PublicationAltered(t *testing.T) {
+func TestPublicationAltered(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ name, harm, told string }{
 		{"dropped", `drop publication leat_streams`, "leat_streams is gone"},
@@ -110,8 +110,8 @@ func TestF32PublicationAltered(t *testing.T) {
 	}
 }
 
-// F32: the tail misses messages while the publication is wrong, but subscribers do not.
-func TestF32PublicationAlteredUnderLoad(t *testing.T) {
+// The tail misses messages while the publication is wrong, but subscribers do not.
+func TestPublicationAlteredUnderLoad(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	hub := startHub(t, replication.HubConfig{Pool: pool})

@@ -15,8 +15,8 @@ import (
 	"leat/replication"
 )
 
-// F29: the tail detects a dead connection, because the server does not respond.
-func TestF29TailSilenced(t *testing.T) {
+// The tail detects a dead connection, because the server does not respond.
+func TestTailDetectsDeadConnection(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	way, address := newProxy(t, pool)
@@ -38,8 +38,8 @@ func TestF29TailSilenced(t *testing.T) {
 	require.Len(t, tl.sink.next(t, 1), 1)
 }
 
-// F29: the tail also confirms WAL that has no messages for it, so the server retains no old WAL for an idle broker.
-func TestF29IdleSlotFollows_System(t *testing.T) {
+// The tail also confirms WAL that has no messages for it, so the server retains no old WAL for an idle broker.
+func TestIdleSlotAdvances_System(t *testing.T) {
 	t.Parallel()
 	pool, address := on(t, map[string]string{"fsync": "off"})
 	tl := startTail(t, pool, address, func(c *replication.TailConfig) { c.StatusEvery = 100 * time.Millisecond })
@@ -51,9 +51,9 @@ func TestF29IdleSlotFollows_System(t *testing.T) {
 	}, timeout, 20*time.Millisecond)
 }
 
-// F32: a slow reader loses its slot because of max_slot_wal_keep_size, and continues with a
+// A slow reader loses its slot because of max_slot_wal_keep_size, and continues with a
 // new slot.
-func TestF32SlotInvalidated_System(t *testing.T) {
+func TestInvalidatedSlotIsReplaced_System(t *testing.T) {
 	t.Parallel()
 	pool, address := on(t, map[string]string{
 		"fsync": "off", "max_slot_wal_keep_size": "16MB", "max_wal_size": "32MB", "min_wal_size": "32MB", "wal_sender_timeout": "0",
@@ -79,8 +79,8 @@ func TestF32SlotInvalidated_System(t *testing.T) {
 	}, timeout, time.Microsecond)
 }
 
-// F28: the tail reconnects after each way to stop PostgreSQL.
-func TestF28TailAfterRestart_System(t *testing.T) {
+// The tail reconnects after each way to stop PostgreSQL.
+func TestTailReconnectsAfterRestart_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	pool, err := dbtest.Connect(ctx, server.URL())
@@ -117,9 +117,9 @@ func (c *counter) Message(_ eventstore.ChannelID, m *eventstore.StreamMessage) {
 	}
 }
 
-// F30: a large transaction needs no more memory than a small one. The sink never gets a
+// A large transaction needs no more memory than a small one. The sink never gets a
 // transaction that was rolled back.
-func TestF30LargeTransaction(t *testing.T) {
+func TestLargeTransactionNeedsLittleMemory(t *testing.T) {
 	t.Parallel()
 	const messages = 50_000
 	pool, address := dbtest.NewURL(t)

@@ -122,9 +122,9 @@ func TestTailStops(t *testing.T) {
 const killWalsender = `
 	select bool_and(pg_terminate_backend(active_pid)) from pg_replication_slots where database = current_database()`
 
-// F29, F32: after the loss of a slot or connection, the tail makes new ones by itself. The
+// After the loss of a slot or connection, the tail makes new ones by itself. The
 // sink learns that it may have missed messages.
-func TestF32TailComesBack(t *testing.T) {
+func TestTailComesBack(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, decoder string) {
 		pool, address := dbtest.NewURL(t)
@@ -145,8 +145,8 @@ func TestF32TailComesBack(t *testing.T) {
 	})
 }
 
-// F32: the tail recreates the publication after an operator has dropped or altered it.
-func TestF32PublicationDropped(t *testing.T) {
+// The tail recreates the publication after an operator has dropped or altered it.
+func TestDroppedPublicationIsRecreated(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	tl := startTail(t, pool, address, nil)

@@ -28,8 +28,8 @@
 //   - A Publisher sends the messages of many callers in few requests (TestPublisherGathers). An invalid message fails
 //     only for its own caller (TestPublisherBadMessages). PublishAll stores all its messages or none (TestPublishAll).
 //   - A subscription delivers every message in order, also after lost connections, and only
-//     once while the process runs (TestF33SubscribeReconnects). It commits a message only after
-//     all earlier messages were handled (TestF33CommitsContiguousPrefix). In a group, this
+//     once while the process runs (TestSubscribeReconnects). It commits a message only after
+//     all earlier messages were handled (TestCommitsContiguousPrefix). In a group, this
 //     holds for each routing key, also when members join and leave (TestG7GroupOfClients).
 //   - An error that ends a subscription gives the reason, and a position from which a new
 //     subscription can continue (TestSubscribeEnds).

@@ -176,7 +176,7 @@ func TestSubscribeBatches(t *testing.T) {
 }
 
 // However its connections break, a subscriber gets every message exactly once, with or without a replication point.
-func TestF33SubscribeReconnects(t *testing.T) {
+func TestSubscribeReconnects(t *testing.T) {
 	t.Parallel()
 	for _, point := range []string{"", "p"} {
 		for _, concurrency := range []int{1, 4} {
@@ -219,9 +219,9 @@ func TestF33SubscribeReconnects(t *testing.T) {
 	}
 }
 
-// F33: handlers may finish out of order. The client commits a message only after all
+// Handlers may finish out of order. The client commits a message only after all
 // earlier ones were handled.
-func TestF33CommitsContiguousPrefix(t *testing.T) {
+func TestCommitsContiguousPrefix(t *testing.T) {
 	t.Parallel()
 	r := newRiver(t)
 	r.stream.PublishKeys("a", "b", "slow", "b", "a", "slow", "c")
@@ -364,8 +364,8 @@ func TestSubscribePointMoved(t *testing.T) {
 	}
 }
 
-// FS10: the client repeats a failed commit.
-func TestFS10CommitIsRepeated(t *testing.T) {
+// The client repeats a failed commit.
+func TestCommitIsRepeated(t *testing.T) {
 	t.Parallel()
 	r := newRiver(t)
 	r.stream.FailCommits(&eventstore.Error{Code: eventstore.DatabaseUnavailable, Message: "Away.", Index: -1})

@@ -64,9 +64,9 @@ func (l eventLines) event() (e api.Event) {
 	return e
 }
 
-// F26: a client that follows the log gets existing and new events, each once and in order. It gets no event beyond an
+// A client that follows the log gets existing and new events, each once and in order. It gets no event beyond an
 // uncommitted append.
-func TestF26FollowEvents(t *testing.T) {
+func TestFollowEvents(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", "")
@@ -152,7 +152,7 @@ func TestHeadOfLog(t *testing.T) {
 	s.must(http.StatusConflict, http.MethodHead, "/v1/events?from=99999999", "", header{"Accept": "application/x-ndjson"})
 }
 
-// F26: paging newest first can follow the log too. Pages do not wait for open transactions, whose events appear later.
+// Paging newest first can follow the log too. Pages do not wait for open transactions, whose events appear later.
 func TestFollowInPages(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

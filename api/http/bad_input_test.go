@@ -10,7 +10,7 @@ import (
 	"leat/eventstore"
 )
 
-// G8, FS6: any invalid input gets a 4xx status with a code, a field and an index, and
+// G8: any invalid input gets a 4xx status with a code, a field and an index, and
 // nothing is stored.
 func TestBadInput(t *testing.T) {
 	t.Parallel()

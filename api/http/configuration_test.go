@@ -144,7 +144,7 @@ func TestConfigurationDrift(t *testing.T) {
 
 // Applying a configuration deletes a resource only if an earlier configuration declared it and pruning is requested.
 // Deleting messages also requires force. If any change is impossible, none is made.
-func TestF40aConfigurationDeletesNothing(t *testing.T) {
+func TestConfigurationDeletesNothing(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("by-hand", `{}`)

@@ -16,9 +16,9 @@
 //     ends the request. A body may be slow otherwise (TestSlowBodies).
 //   - A subscription as NDJSON or Server-Sent Events says why it ends (TestSubscribeNDJSON,
 //     TestSubscribeSSE, TestSubscribeEndsAtStop). A client that does not read its subscription
-//     delays no other client (TestF35LinesNeverRead).
+//     delays no other client (TestUnreadLinesDelayNobody).
 //   - A client that follows the log gets each event once and in order, and no event above an open
-//     append (TestF26FollowEvents). It is told when the broker stops (TestFollowEndsWithTheBroker).
+//     append (TestFollowEvents). It is told when the broker stops (TestFollowEndsWithTheBroker).
 //     A slow client holds no snapshot.
 //   - Pages of other hosts may only read streams and consume queues, and only if the operator allows
 //     their origin (TestSubscribeOrigins, TestBrowser). The broker refuses requests for a host name

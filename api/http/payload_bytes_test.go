@@ -13,7 +13,7 @@ import (
 )
 
 // exactPayloads would change if the server decoded and encoded their JSON. They contain
-// large numbers and repeated keys (F23), white space and escapes.
+// large numbers and repeated keys, white space and escapes.
 var exactPayloads = []string{
 	`{"n":1234567890123456789,"m":0.1234567890123456789012,"e":1e400,"z":-0,"k":1,"k":2}`,
 	`{ "a" :	[1 ,2]  }`,
@@ -86,7 +86,7 @@ func TestExactBytesOfAnything(t *testing.T) {
 	s.must(422, http.MethodPost, "/v1/channels/q/messages", `{"messages":[{`+exact+`,"payload":{"a":2}}]}`)
 }
 
-// F21: header names keep their case, and names that differ only in case stay separate. As
+// Header names keep their case, and names that differ only in case stay separate. As
 // HTTP headers, they are lower case.
 func TestHeaderNames(t *testing.T) {
 	t.Parallel()

@@ -77,10 +77,10 @@ func (c socket) closed() api.CloseCode {
 	return e.Close
 }
 
-// F33: a subscriber reads, commits, is killed, and resumes after its last commit. This
+// A subscriber reads, commits, is killed, and resumes after its last commit. This
 // works in every format, and while an operator changes the point. Invalid requests get an
 // error.
-func TestF33SubscribeFlow(t *testing.T) {
+func TestSubscribeFlow(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("s", `{"kind":"stream"}`)

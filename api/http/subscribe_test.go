@@ -188,7 +188,7 @@ func TestSubscribeEndsAtStop(t *testing.T) {
 }
 
 // A client that does not read delays neither other clients nor a shutdown.
-func TestF35LinesNeverRead(t *testing.T) {
+func TestUnreadLinesDelayNobody(t *testing.T) {
 	t.Parallel()
 	s := setupFake(t, httpapi.Config{})
 	s.open("/v1/streams/s/subscribe?from=earliest", "text/event-stream")

@@ -25,9 +25,9 @@ import (
 	"leat/projections"
 )
 
-// FS3: after any end of a connection, other consumers get its messages at once, and the
+// After any end of a connection, other consumers get its messages at once, and the
 // attempt does not count.
-func TestFS3DisconnectReleases(t *testing.T) {
+func TestDisconnectReleases(t *testing.T) {
 	t.Parallel()
 	for name, leave := range map[string]func(*puller){
 		"closed": func(p *puller) { assert.NoError(p.t, p.conn.Close(websocket.StatusNormalClosure, "")) },
@@ -76,8 +76,8 @@ func consumeForEver(url string) {
 	_, _, _ = conn.Read(context.Background())
 }
 
-// FS3, F8: a consumer is killed with kill -9.
-func TestFS3KilledConsumer_System(t *testing.T) {
+// A consumer is killed with kill -9.
+func TestKilledConsumer_System(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
@@ -158,9 +158,9 @@ func TestConsumerOutlastsLostViews(t *testing.T) {
 	require.Equal(t, 1, p.settle("ack", "", p.take(1)...).Settled)
 }
 
-// F28: while the database is unavailable, the consumer stays connected and gets a message
+// While the database is unavailable, the consumer stays connected and gets a message
 // about it. Then it continues.
-func TestF28ConsumerOutlastsDatabase_System(t *testing.T) {
+func TestConsumerOutlastsDatabase_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	pool, err := dbtest.Connect(t.Context(), server.URL())

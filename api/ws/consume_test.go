@@ -53,8 +53,8 @@ func TestConsume(t *testing.T) {
 	require.Empty(t, f.states())
 }
 
-// FS5: with prefetch 1, a consumer has at most one message. Pipelined frames get their responses in order.
-func TestFS5PrefetchOverWebSocket(t *testing.T) {
+// With prefetch 1, a consumer has at most one message. Pipelined frames get their responses in order.
+func TestPrefetchOverWebSocket(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{Heartbeat: 100 * time.Millisecond})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
@@ -172,9 +172,9 @@ func TestConsumeRefusals(t *testing.T) {
 	f.consume("/gone").take(1)
 }
 
-// F8, F3: an ack after the end of the lease has no effect, and the consumer continues to
+// An ack after the end of the lease has no effect, and the consumer continues to
 // get messages.
-func TestF08LateAckOverWebSocket(t *testing.T) {
+func TestLateAckOverWebSocket(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)}})

@@ -4,13 +4,13 @@
 // # Guarantees beyond the manual
 //
 //   - A client that sends invalid frames, or does not read, cannot harm other clients or fill
-//     the broker's memory (TestF35NeverReads, TestF35ReadsSlowly, TestBadFrames).
+//     the broker's memory (TestSubscriberThatNeverReads, TestSubscriberThatReadsSlowly, TestBadFrames).
 //   - The server confirms commits in order, when they are durable. A refused commit does not
 //     affect the others (TestCommits).
 //   - If the broker ends the connection of a push consumer, messages that the client reported in handlers keep their
 //     leases (TestShutdownSparesHandlers).
 //   - An idle connection stays open and needs about 30 KB (TestIdleSubscribersAreCheap). The
-//     server notices a dead connection (TestPings, TestF35HalfOpen).
+//     server notices a dead connection (TestPings, TestHalfOpenConnectionIsClosed).
 //
 // # How it works
 //

@@ -237,7 +237,7 @@ func TestPingBehindMessages(t *testing.T) {
 }
 
 // Half-open: the client has disappeared without closing the connection.
-func TestF35HalfOpen(t *testing.T) {
+func TestHalfOpenConnectionIsClosed(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Ping: 100 * time.Millisecond, Pong: 2 * time.Second})
 	c := s.dialRaw("/s?point=p")
@@ -251,7 +251,7 @@ func TestF35HalfOpen(t *testing.T) {
 // The server closes the connection of a subscriber that never reads, and the subscriber can
 // resume later. Other subscribers are not affected, and the broker needs little memory for
 // it.
-func TestF35NeverReads(t *testing.T) {
+func TestSubscriberThatNeverReads(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Stuck: 3 * time.Second})
 	lazy := s.dialRaw("/s?point=lazy")
@@ -276,7 +276,7 @@ func TestF35NeverReads(t *testing.T) {
 }
 
 // The server accepts a slow subscriber as long as it reads.
-func TestF35ReadsSlowly(t *testing.T) {
+func TestSubscriberThatReadsSlowly(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Stuck: timeout, Ping: 100 * time.Millisecond, Pong: 2 * time.Second})
 	slow := s.dial("/s")
@@ -297,7 +297,7 @@ func TestF35ReadsSlowly(t *testing.T) {
 
 // A thousand subscribers that connect at once all get their messages, and leave nothing
 // behind. The test is not parallel, because it would slow down other tests by seconds.
-func TestF35ThousandAtOnce(t *testing.T) {
+func TestThousandConnectionsAtOnce(t *testing.T) {
 	s := setup(t, ws.Config{})
 	s.stream.Publish(`1`, `2`)
 	const count = 1000

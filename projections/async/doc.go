@@ -12,7 +12,7 @@
 //   - After a restore from a dump, or a crash of the server, projections continue where they
 //     were (TestRestoredAndKilled).
 //   - No event that commits late is missed, because a batch ends at the settled position
-//     (TestF26LateCommits).
+//     (TestProjectionSeesLateCommits).
 //
 // # How it works
 //

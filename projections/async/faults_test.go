@@ -135,7 +135,7 @@ func TestManyBrokersTakeEachBatchOnce(t *testing.T) {
 }
 
 // 50 writers commit late, in any order, or not at all. The projections miss no event.
-func TestF26LateCommits(t *testing.T) {
+func TestProjectionSeesLateCommits(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	do(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)

@@ -17,7 +17,7 @@ import (
 
 var (
 	testName    = regexp.MustCompile(`\bTest[A-Z]\w+`)
-	faultNumber = regexp.MustCompile(`(FS?)0?(\d+)`)
+	faultNumber = regexp.MustCompile(`[a-z\d]FS?\d`)
 	linkTarget  = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	heading     = regexp.MustCompile(`(?m)^#+ (.+)$`)
 	sourceFile  = regexp.MustCompile("`(\\w+/[\\w/]+\\.(?:go|sql))`")
@@ -82,8 +82,8 @@ func TestNamesExist(t *testing.T) {
 	}
 }
 
-// Every test that the documentation or a doc.go names exists, and every failure-mode number in a test name is
-// documented.
+// Every test that the documentation or a doc.go names exists. Test names say what they check, without the number
+// of a failure mode.
 func TestDocsNameTests(t *testing.T) {
 	t.Parallel()
 	tests := map[string]bool{}
@@ -111,10 +111,7 @@ func TestDocsNameTests(t *testing.T) {
 	}
 	require.NotZero(t, named)
 	for name := range tests {
-		for _, fault := range faultNumber.FindAllStringSubmatch(name, -1) {
-			listed := strings.Contains(texts["../../../../docs/internals/architecture.md"], "\n| "+fault[1]+fault[2]+" |")
-			require.True(t, listed, "docs/internals/architecture.md does not have the fault of %s", name)
-		}
+		require.NotRegexp(t, faultNumber, name)
 	}
 }
 

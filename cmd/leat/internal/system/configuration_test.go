@@ -14,7 +14,7 @@ import (
 )
 
 // A configuration file is applied only once. Neither a restart nor a broker with an old file undoes later changes.
-func TestF40aBrokersWithDifferentFiles(t *testing.T) {
+func TestBrokersWithDifferentFiles(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)
 	write := func(name, text string) string {

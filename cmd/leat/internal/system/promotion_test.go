@@ -43,10 +43,10 @@ func eitherOf(t *testing.T, servers ...*pgserver.Server) string {
 	return "postgres:///leat?" + query.Encode()
 }
 
-// G2, F28: the primary repeatedly crashes or hangs under load, and its synchronous standby is promoted. Nothing
+// G2: the primary repeatedly crashes or hangs under load, and its synchronous standby is promoted. Nothing
 // confirmed is lost, nothing that a subscriber has read changes, and brokers and clients recover by themselves. make
 // test-full promotes fifty times.
-func TestG2F28Promotions(t *testing.T) {
+func TestG2Promotions(t *testing.T) {
 	t.Parallel()
 	torturePromotions(t, 1, dbtest.Rounds(2, 50))
 }

@@ -90,7 +90,7 @@ func TestTorture(t *testing.T) {
 					h.run(h.breakThings)
 				}
 			})
-			if passed && *tortureTime > 0 { // in short runs, TestG2F28Promotions covers standby promotions
+			if passed && *tortureTime > 0 { // in short runs, TestG2Promotions covers standby promotions
 				t.Run("promotions", func(t *testing.T) { torturePromotions(t, seed, 2) })
 			}
 		}) {
