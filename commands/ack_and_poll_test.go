@@ -146,8 +146,8 @@ func TestInvalidPollAcksNothing(t *testing.T) {
 	require.Equal(t, "in_flight:1 ready:1", b.states("q"))
 }
 
-// An ack that is blocked by a lock waits in its own transaction. So does a blocked claim (the leasing of messages to
-// polls), while the acks sent with those polls commit.
+// An ack that is blocked by a lock waits in its own transaction. So does a blocked claim, while the acks sent with
+// those polls commit.
 func TestAckAndPollMeetLocks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -190,7 +190,7 @@ func (b broker) awaitLongLockWait() (sessions string) {
 	return sessions
 }
 
-// inClaimsOf runs a statement inside each claim (the transaction that leases messages) that delivers from a queue.
+// inClaimsOf runs a statement inside each claim that delivers from a queue.
 func (b broker) inClaimsOf(queue, statement string) {
 	b.t.Helper()
 	id := texts(b.t, b.pool, `select id::text from leat.channels where name = $1`, queue)[0]
@@ -267,8 +267,8 @@ func TestBadQueuesLeaveTheRound(t *testing.T) {
 	b.verify()
 }
 
-// A round batches acks and claims (statements that lease messages) in one transaction. If all its claims time out, the
-// acks must not wait for each timeout in turn.
+// A round batches acks and claims in one transaction. If all its claims time out, the acks must not wait for each
+// timeout in turn.
 func TestRoundGivesUpOnItsClaims(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -286,8 +286,8 @@ func TestRoundGivesUpOnItsClaims(t *testing.T) {
 	require.Equal(t, []string{"true"}, texts(t, b.pool, `select (last_value <= 4)::text from public.timeouts`))
 }
 
-// If the statement timeout expires just as a claim (a statement that leases messages) ends, PostgreSQL reports it after
-// the result. That must not fail the polls batched in the same transaction.
+// If the statement timeout expires just as a claim ends, PostgreSQL reports it after the result. That must not fail the
+// polls batched in the same transaction.
 func TestRoundSurvivesALateTimeout(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -300,8 +300,7 @@ func TestRoundSurvivesALateTimeout(t *testing.T) {
 	}
 }
 
-// G2: a claim (a statement that leases messages) that is retried after a rollback must not deliver the messages from
-// its first attempt.
+// G2: a claim that is retried after a rollback must not deliver the messages from its first attempt.
 func TestG2RepeatedClaimForgetsItsMessages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

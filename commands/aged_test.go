@@ -52,7 +52,7 @@ var routine = []struct{ name, setup, sql string }{
 
 func costsOfRoutine(t *testing.T, pool *pgxpool.Pool) (costs []dbtest.Cost) {
 	t.Helper()
-	exec(t, pool, `delete from leat.lanes where state = 3`) // remove these lanes (FIFO keys), as the background sweeper would once they are due
+	exec(t, pool, `delete from leat.lanes where state = 3`) // remove these lanes, as the background sweeper would once they are due
 	exec(t, pool, `vacuum analyze leat.queue_runs, leat.lanes, leat.closed_partitions, leat.stream_spans`)
 	for _, r := range routine {
 		costs = append(costs, dbtest.Measure(t, pool, r.setup, r.sql))

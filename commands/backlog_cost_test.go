@@ -101,8 +101,7 @@ func TestAckedMessagesCostNothing(t *testing.T) { // not parallel: it counts wha
 	)
 }
 
-// Raising a queue's floor (where polls start their index scan) while a transaction is open does not hide the messages
-// that this transaction makes ready.
+// Raising a queue's floor while a transaction is open does not hide the messages that this transaction makes ready.
 func TestFloorHidesNothing(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

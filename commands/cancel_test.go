@@ -103,8 +103,7 @@ func TestConcurrentReplacementsLeaveOneMessage(t *testing.T) {
 	b.verify()
 }
 
-// A cancellation waits for a transaction that takes one of its messages, and so splits the run (multi-message queue
-// row) that holds them.
+// A cancellation waits for a transaction that takes one of its messages, and so splits the run that holds them.
 func TestCancelFollowsASplitRun(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

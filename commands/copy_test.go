@@ -223,8 +223,7 @@ func TestPublishAlongLinks(t *testing.T) {
 	b.verify()
 }
 
-// Messages that differ only in their payloads are copied along links in bulk, a run (multi-message queue row) at a
-// time.
+// Messages that differ only in their payloads are copied along links in bulk, a run at a time.
 func TestPublishAlikeAlongLinks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -95,7 +95,7 @@ func TestEraseKeepsCircuit(t *testing.T) {
 }
 
 // With keyConcurrency, delivery events record a routing key, which erasure must remove too. All events from one claim
-// (leasing query) record the same key.
+// record the same key.
 func TestEraseKeysOfDeliveries(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

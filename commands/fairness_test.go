@@ -155,8 +155,7 @@ func TestShareProperties(t *testing.T) {
 	})
 }
 
-// statementCounter counts claims (queries that lease messages), and the periodic checks of all queues for missed
-// wake-ups.
+// statementCounter counts claims, and the periodic checks of all queues for missed wake-ups.
 type statementCounter struct{ claims, looks atomic.Int64 }
 
 func (s *statementCounter) count(sql string) {
@@ -186,7 +185,7 @@ func (s *statementCounter) TraceBatchQuery(context.Context, *pgx.Conn, pgx.Trace
 
 func (s *statementCounter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
 
-// traced creates a broker that counts its claims (queries that lease messages).
+// traced creates a broker that counts its claims.
 func traced(t *testing.T) (broker, *statementCounter) {
 	t.Helper()
 	base := dbtest.New(t)
@@ -200,8 +199,8 @@ func traced(t *testing.T) (broker, *statementCounter) {
 	return serve(t, pool, commands.Config{}), counter
 }
 
-// Two hundred consumers of one queue share claims (queries that lease messages). While the queue is empty, they cause
-// about one claim per second in total. They get new messages in turn.
+// Two hundred consumers of one queue share claims. While the queue is empty, they cause about one claim per second in
+// total. They get new messages in turn.
 func TestConsumersShareClaims(t *testing.T) {
 	t.Parallel()
 	b, counter := traced(t)

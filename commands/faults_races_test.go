@@ -39,8 +39,8 @@ func blocked(t *testing.T, pool *pgxpool.Pool, sql string) <-chan error {
 	return done
 }
 
-// A lane (a FIFO key's state row) is kept if it empties while a publish to the key is uncommitted. It must also be kept
-// when only part of a later delivery is settled.
+// A lane is kept if it empties while a publish to the key is uncommitted. It must also be kept when only part of a
+// later delivery is settled.
 func TestAPartOfAParkedLaneIsSettled(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -60,8 +60,8 @@ func TestAPartOfAParkedLaneIsSettled(t *testing.T) {
 	b.verify()
 }
 
-// A purge that waits for the lock on one lane (FIFO key) must not touch lanes created meanwhile. It has not locked
-// them, and another transaction may deliver from them.
+// A purge that waits for the lock on one lane must not touch lanes created meanwhile. It has not locked them, and
+// another transaction may deliver from them.
 func TestAPurgeTakesNothingFromLanesItHasNotLocked(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

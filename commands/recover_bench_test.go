@@ -17,8 +17,7 @@ const (
 	recoverWAL    = 2 // bytes of WAL allowed per recovered message
 )
 
-// deadSQL makes a million dead letters, which stay grouped in the runs (multi-message queue rows) in which they were
-// published.
+// deadSQL makes a million dead letters, which stay grouped in the runs in which they were published.
 const deadSQL = `
 do $$ begin
     for i in 1..100 loop

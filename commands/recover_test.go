@@ -123,8 +123,8 @@ func ids(deliveries []commands.Delivery) []eventstore.MessageID {
 	return out
 }
 
-// Messages are recovered from the middle of a run (a batch stored as one queue row). They stay in order with the rest
-// of the run, which is recovered later.
+// Messages are recovered from the middle of a run. They stay in order with the rest of the run, which is recovered
+// later.
 func TestG4RecoveredMessagesOfARunKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -138,7 +138,7 @@ func TestG4RecoveredMessagesOfARunKeepTheirOrder(t *testing.T) {
 	require.Equal(t, numbered(7), payloads(b.receive("q", 7)))
 }
 
-// kill dead-letters all waiting messages, without splitting their runs (multi-message queue rows).
+// kill dead-letters all waiting messages, without splitting their runs.
 func (b broker) kill(queue string) {
 	b.t.Helper()
 	_, err := b.pool.Exec(ctx, `

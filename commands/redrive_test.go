@@ -174,8 +174,8 @@ func (b broker) deleteBehindAPublish(name, channel string) func() {
 	}
 }
 
-// The cost of a redrive must not be quadratic in the number of runs (multi-message queue rows). The runs are split
-// once, not again for each deleted row.
+// The cost of a redrive must not be quadratic in the number of runs. The runs are split once, not again for each
+// deleted row.
 func TestRedriveSplitsOnce(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -156,8 +156,8 @@ declare
     purged bigint := 0;
 begin
     perform leat_core.need_views();
-    -- Lock the lanes (one row per FIFO key), because a transaction may only remove messages of keys that it has locked.
-    -- Keys that appear after this statement keep their messages.
+    -- Lock the lanes, because a transaction may only remove messages of keys that it has locked. Keys that appear after
+    -- this statement keep their messages.
     lanes := array(select l.routing_key from leat.lanes l where l.channel_id = queue and l.state <> $LANE_GONE order by l.routing_key for update);
     loop
         purged := purged + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, array(

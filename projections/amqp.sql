@@ -53,8 +53,8 @@ language sql stable as $$
 $$;
 
 -- Extends a very short expiry of new messages, so that they can reach consumers that have room for them. The argument
--- rest is the parcel (batch) of those messages. If only some fit, they are split off and appended to the parcels array,
--- and rest keeps the others.
+-- rest is the parcel of those messages. If only some fit, they are split off and appended to the parcels array, and
+-- rest keeps the others.
 create function leat_core.hand_over(now_ timestamptz, queue leat.channels, inout parcels leat.parcel[], inout rest leat.parcel)
 language plpgsql stable as $$
 declare

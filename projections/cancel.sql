@@ -52,9 +52,9 @@ begin
 end
 $$;
 
--- Locks and returns the waiting runs (message batches) that have a message with a key: all of them, or those that begin
--- from low to high. It goes by ascending id, so that the cancellations of keys that share runs do not deadlock. A run
--- may be returned twice.
+-- Locks and returns the waiting runs that have a message with a key: all of them, or those that begin from low to high.
+-- It goes by ascending id, so that the cancellations of keys that share runs do not deadlock. A run may be returned
+-- twice.
 create function leat_core.lock_key_runs(channel leat.channels, key text, low bigint, high bigint) returns tid[]
 language plpgsql as $$ -- runs under its callers' settings
 declare

@@ -3,9 +3,9 @@
 -- by id, and the probe. The probe is a dead letter that the broker delivers again, to try whether the key works: see
 -- probes.sql.
 --
--- A transaction that changes the state of a circuit holds the row lock of the key's lane (its row in leat.lanes). Only
--- a rebuild locks the whole table instead, and leat_core.resume_probes only the circuit. Publishers read the circuit
--- under the key's append lock.
+-- A transaction that changes the state of a circuit holds the row lock of the key's lane. Only a rebuild locks the
+-- whole table instead, and leat_core.resume_probes only the circuit. Publishers read the circuit under the key's append
+-- lock.
 
 -- Counts dead letters of FIFO keys, and opens the circuits that reach their threshold. The messages died for a reason
 -- of their own, not because a circuit was open. The caller has locked the keys in leat.lanes.
@@ -162,9 +162,9 @@ end
 $$;
 
 -- Closes a circuit. With recover, also recovers the dead letters of the key. Returns how many messages moved. A redrive
--- or a purge may hold some dead letters without locking the lane (the row of the key in leat.lanes). If a user closes
--- the circuit (by = 'hand'), the function waits for them. Otherwise it returns null and changes nothing. Only a user
--- recovers non-retryable dead letters. The caller holds the lane and the append lock.
+-- or a purge may hold some dead letters without locking the lane. If a user closes the circuit (by = 'hand'), the
+-- function waits for them. Otherwise it returns null and changes nothing. Only a user recovers non-retryable dead
+-- letters. The caller holds the lane and the append lock.
 create function leat_core.end_circuit(circuit leat.circuits, now_ timestamptz, actor text, recover boolean, by text) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare

@@ -40,10 +40,9 @@ $$;
 -- the last ones may get none. This is because the fixed cost of a delivery and its settlement exceeds that of its
 -- messages.
 --
--- from_ids has a lower bound of the message ids for each rank (priority level). It lets the scan skip the dead index
--- entries that pile up while a session holds an old snapshot. Only a call without from_ids is sure to find every
--- message: it starts at the queue's floor (the stored start of its live index entries), and raises the floor if it
--- still had to skip many dead entries.
+-- from_ids has a lower bound of the message ids for each rank. It lets the scan skip the dead index entries that pile
+-- up while a session holds an old snapshot. Only a call without from_ids is sure to find every message: it starts at
+-- the queue's floor, and raises the floor if it still had to skip many dead entries.
 --
 -- may_stay_open says that the transaction is not the broker's own, so the claim locks no more than it needs.
 create function leat_core.claim(
@@ -88,7 +87,7 @@ declare
     ends    timestamptz[]; -- the lease deadline of each delivery
     pick    leat.pick;
     parts   integer := 0;  -- number of picks that stop short of the last message of their queue row
-    rests   leat.pick[];   -- the last picked slice of each run (message batch) that is only partly claimed
+    rests   leat.pick[];   -- the last picked slice of each run that is only partly claimed
     run     leat.queue_runs;
     last    text; -- with key_concurrency: the last routing key that this call delivers from
     floor   record;
@@ -143,8 +142,8 @@ begin
             join leat.queue_runs r on r.ctid = p.tid
             cross join lateral unnest((coalesce(r.origins, r.ids))[p.start:p.upto]) o (id)));
     end if;
-    -- A pick is a slice of a run (message batch) for one request. The picks of a run are adjacent, and start at its
-    -- first message. Each request's first pick appears in request order.
+    -- A pick is a slice of a run for one request. The picks of a run are adjacent, and start at its first message. Each
+    -- request's first pick appears in request order.
     foreach pick in array picks loop
         if drawn[pick.request] is null then
             drawn[pick.request] := nextval('leat.position_seq');

@@ -121,8 +121,8 @@ declare
     done       int8multirange;
     unroutable int8multirange := '{}';
 begin
-    -- An index finds a run (message batch) only by the id of its first message. For all other messages, this searches
-    -- the dead runs of the queue.
+    -- An index finds a run only by the id of its first message. For all other messages, this searches the dead runs of
+    -- the queue.
     with wanted as materialized (
         select range_agg(int8range(u.id, u.id, '[]')) as ids from unnest(message_ids) u (id)
     ), found as materialized (
@@ -230,8 +230,8 @@ language sql immutable as $$
        and (filter.died_before is null or died_at < filter.died_before)
 $$;
 
--- Returns whether a run (message batch) may have messages that the filter chooses. If the filter has ids, the run may
--- have other messages too.
+-- Returns whether a run may have messages that the filter chooses. If the filter has ids, the run may have other
+-- messages too.
 create function leat_core.is_chosen(run leat.queue_runs, filter leat.dead_filter) returns boolean
 language sql immutable as $$
     select (filter.routing_key is null or run.routing_key = filter.routing_key)
@@ -256,9 +256,9 @@ begin
 end
 $$;
 
--- Purges dead letters that are older than the retention of their queue, at most one page of runs (message batches) for
--- each queue. Returns the greatest number of runs that were purged from one queue. low is the lower bound of the scan,
--- like since in leat.sweep.
+-- Purges dead letters that are older than the retention of their queue, at most one page of runs for each queue.
+-- Returns the greatest number of runs that were purged from one queue. low is the lower bound of the scan, like since
+-- in leat.sweep.
 create function leat_core.sweep_dead(now_ timestamptz, low timestamptz, page integer) returns integer
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare

@@ -20,8 +20,8 @@
 //
 // # Publishes and lanes
 //
-// A parcel (leat.parcel) is a value passed between the steps of a publish, and is never stored. It is a group of messages
-// that arrive in the same channel with the same priority, due time and expiry. leat_core.write_messages numbers those steps.
+// A parcel is a value passed between the steps of a publish, and is never stored. It is a group of messages that arrive
+// in the same channel with the same priority, due time and expiry. leat_core.write_messages numbers those steps.
 //
 // A head_id of 9223372036854775807, the largest bigint, marks a parked lane. It looked empty, but an open publish may be
 // adding to it, so it stays ready and sorts behind all others. The lane of a half-open circuit is ready without a waiting

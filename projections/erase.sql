@@ -77,8 +77,7 @@ begin
 end
 $$;
 
--- Returns the runs (message batches) that have messages with these origins. It reads all runs, so the cheap condition
--- comes first.
+-- Returns the runs that have messages with these origins. It reads all runs, so the cheap condition comes first.
 create function leat_core.runs_of(wanted int8multirange) returns setof tid
 language sql stable as $$ -- runs under its callers' settings
     select r.ctid

@@ -1,7 +1,6 @@
--- Retries the failed messages of locked runs (message batches), or makes them dead letters, as the policy of their
--- queue says. delay is the time before the next attempt; null: the back-off for the number of attempts. Appends one
--- event for each number of attempts, so that all messages of an event have the same due time. The probe of a circuit
--- has only one attempt.
+-- Retries the failed messages of locked runs, or makes them dead letters, as the policy of their queue says. delay is
+-- the time before the next attempt; null: the back-off for the number of attempts. Appends one event for each number of
+-- attempts, so that all messages of an event have the same due time. The probe of a circuit has only one attempt.
 create function leat_core.fail_runs(
     channel leat.channels,
     now_    timestamptz,
@@ -43,8 +42,8 @@ begin
 end
 $$;
 
--- Releases the messages of locked runs (message batches), and delays them until due. The log has a release and a change
--- of the due time, but the runs move only once: a FIFO key must not be free in between.
+-- Releases the messages of locked runs, and delays them until due. The log has a release and a change of the due time,
+-- but the runs move only once: a FIFO key must not be free in between.
 create function leat_core.snooze_runs(queue integer, now_ timestamptz, actor text, due timestamptz, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -57,8 +56,8 @@ begin
 end
 $$;
 
--- Removes the expired messages of locked runs (message batches), or dead-letters them if the queue's policy says so.
--- The caller has checked that the dead-letter channel is not being deleted (leat_core.queues_losing_target).
+-- Removes the expired messages of locked runs, or dead-letters them if the queue's policy says so. The caller has
+-- checked that the dead-letter channel is not being deleted (leat_core.queues_losing_target).
 create function leat_core.expire_runs(channel leat.channels, now_ timestamptz, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -69,9 +68,9 @@ begin
 end
 $$;
 
--- Dead-letters the messages of locked runs (message batches) for their own failure, as opposed to an open circuit.
--- Circuits count these messages. If the queue has a dead-letter channel, that channel gets copies. These never reach a
--- FIFO queue or a non-AMQP stream, because declarations reject such routes.
+-- Dead-letters the messages of locked runs for their own failure, as opposed to an open circuit. Circuits count these
+-- messages. If the queue has a dead-letter channel, that channel gets copies. These never reach a FIFO queue or a
+-- non-AMQP stream, because declarations reject such routes.
 --
 -- Dead letters may cycle forever, for example between a work queue and a retry queue. But if no consumer has rejected
 -- or failed a message since it was last here, the cycle is purely automatic, and the message is not copied again.

@@ -5,7 +5,7 @@
 
 -- Returns the log position to store in the "returned" column when a message batch or FIFO key becomes ready. It first
 -- calls leat_core.fence, so that this position counts as still being written until the transaction ends. That keeps a
--- concurrently raised floor (lower bound of queue scans) from hiding the row.
+-- concurrently raised floor from hiding the row.
 create function leat_core.return_position() returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -43,9 +43,9 @@ begin
 end
 $$;
 
--- Finds the runs (message batches) and lanes (FIFO keys) that became ready after a position, and so may lie below the
--- point where queue scans start. Returns the first message id of each, and its index in the per-priority array of those
--- starting points. The planner inlines this function and the next two.
+-- Finds the runs and lanes that became ready after a position, and so may lie below the point where queue scans start.
+-- Returns the first message id of each, and its index in the per-priority array of those starting points. The planner
+-- inlines this function and the next two.
 create function leat_core.returned_after(queue integer, since bigint) returns table (place integer, id bigint)
 language sql stable as $$
     select r.rank + 1, r.first_id from leat.queue_runs r where r.channel_id = queue and r.returned > since
@@ -53,8 +53,8 @@ language sql stable as $$
     select 1, l.head_id from leat.lanes l where l.channel_id = queue and l.returned > since
 $$;
 
--- Returns the ready runs (message batches) of a standard queue in delivery order. from_ids are the lower bounds of the
--- scan, from leat_core.floor_of, or null.
+-- Returns the ready runs of a standard queue in delivery order. from_ids are the lower bounds of the scan, from
+-- leat_core.floor_of, or null.
 create function leat_core.ready_runs(queue integer, max_priority integer, from_ids bigint[]) returns setof leat.queue_runs
 language sql stable as $$
     select r.*
@@ -66,8 +66,8 @@ language sql stable as $$
     ) r
 $$;
 
--- Returns the runs (message batches) that a queue has in flight. from_delivery is the lower bound of the scan, from
--- leat_core.floor_of, or null.
+-- Returns the runs that a queue has in flight. from_delivery is the lower bound of the scan, from leat_core.floor_of,
+-- or null.
 create function leat_core.leased_runs(queue integer, from_delivery bigint) returns setof leat.queue_runs
 language sql stable as $$
     select * from leat.queue_runs r where r.channel_id = queue and r.state = $IN_FLIGHT and r.first_id > 0 and r.delivery >= coalesce(from_delivery, 0)
@@ -92,8 +92,8 @@ language sql as $$
         + leat_core.dead_entries('leat.lanes_due')
 $$;
 
--- Raises a queue's floor (the point where its scans start) to its first live index entries. It never waits: if another
--- transaction is already doing so, it leaves the work to that one.
+-- Raises a queue's floor to its first live index entries. It never waits: if another transaction is already doing so,
+-- it leaves the work to that one.
 create function leat_core.raise_floor(channel leat.channels) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -112,9 +112,8 @@ begin
         select r.delivery from leat_core.leased_runs(channel.id, known.delivery) r where r.delivery <= raised.position order by r.delivery limit 1),
         raised.position + 1);
     if exists (select from leat_core.returned_after(channel.id, raised.position) offset 1000) then
-        -- An open transaction is holding back the floor (lower bound of queue scans), and over 1,000 rows have become
-        -- ready since. Every poll would have to check those to apply the floor, so store it without bounds on the
-        -- message ids.
+        -- An open transaction is holding back the floor, and over 1,000 rows have become ready since. Every poll would
+        -- have to check those to apply the floor, so store it without bounds on the message ids.
         raised.position := 9223372036854775807;
     elsif channel.mode = 'fifo' then
         select l.head_id into first

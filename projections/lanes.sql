@@ -1,5 +1,5 @@
--- Returns the waiting runs (message batches) of a FIFO key in order, starting at the message id head. due_at is that of
--- a delayed run. The planner inlines this function.
+-- Returns the waiting runs of a FIFO key in order, starting at the message id head. due_at is that of a delayed run.
+-- The planner inlines this function.
 create function leat_core.lane_runs(queue integer, key text, head bigint)
 returns table (tid tid, first_id bigint, size integer, ids bigint[], due_at timestamptz, expires_at timestamptz)
 language sql stable as $$
@@ -10,9 +10,9 @@ language sql stable as $$
     order by r.first_id
 $$;
 
--- Updates the lanes (state rows) of FIFO keys after their messages have changed state. Per key, the counts array has
--- the number of messages no longer in flight, and the heads array the lowest requeued id; null means none. The channels
--- array has one element per key, or one for all keys.
+-- Updates the lanes of FIFO keys after their messages have changed state. Per key, the counts array has the number of
+-- messages no longer in flight, and the heads array the lowest requeued id; null means none. The channels array has one
+-- element per key, or one for all keys.
 --
 -- A lane with nothing in flight gets a new head: its next waiting message, or else its circuit's probe (trial message),
 -- which a claim will recover. An empty lane is marked for the sweeper to delete. The caller has locked the lanes.
@@ -33,10 +33,9 @@ declare
     seen record;
     room boolean := leat_core.room_for_locks(least(coalesce(cardinality(keys), 0), case when channels[1] = all (channels) then 1024 end));
 begin
-    -- Mark an empty lane (FIFO key) for deletion only if no publish can be adding to it: this transaction must get its
-    -- append lock, and the next statement must still find it empty. Otherwise it is kept, and ordered after the other
-    -- lanes. It is always kept at isolation levels above read committed, where the next statement cannot see new
-    -- messages.
+    -- Mark an empty lane for deletion only if no publish can be adding to it: this transaction must get its append
+    -- lock, and the next statement must still find it empty. Otherwise it is kept, and ordered after the other lanes.
+    -- It is always kept at isolation levels above read committed, where the next statement cannot see new messages.
     select array_agg(l.tid) as lanes, array_agg(l.head_id) as heads, array_agg(l.in_flight) as in_flight,
         array_agg(case
             when l.in_flight = 0 and current_setting('transaction_isolation') = 'read committed'
@@ -86,8 +85,8 @@ begin
 end
 $$;
 
--- Locks the lanes (FIFO keys) of messages in flight, in one order for all transactions. The caller locks the rows of
--- the messages in leat.queue_runs only after this.
+-- Locks the lanes of messages in flight, in one order for all transactions. The caller locks the rows of the messages
+-- in leat.queue_runs only after this.
 create function leat_core.lock_lanes(deliveries bigint[], message_ids bigint[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -109,9 +108,9 @@ begin
 end
 $$;
 
--- Locks the lanes (state rows) of FIFO keys, creating any that are missing, and returns the keys that it locked. The
--- caller must add messages to the new lanes or release them with leat_core.free_lanes. It skips lanes that another
--- transaction has locked, and missing lanes that a concurrent publish to the key will create.
+-- Locks the lanes of FIFO keys, creating any that are missing, and returns the keys that it locked. The caller must add
+-- messages to the new lanes or release them with leat_core.free_lanes. It skips lanes that another transaction has
+-- locked, and missing lanes that a concurrent publish to the key will create.
 create function leat_core.hold_lanes(queue integer, keys text[]) returns text[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -141,9 +140,9 @@ begin
 end
 $$;
 
--- Creates lanes (state rows) for the FIFO keys that have none. A new lane is empty, unless the caller names its first
--- message. The caller has taken the append locks in an earlier statement. So this statement sees the lanes that other
--- transactions have made.
+-- Creates lanes for the FIFO keys that have none. A new lane is empty, unless the caller names its first message. The
+-- caller has taken the append locks in an earlier statement. So this statement sees the lanes that other transactions
+-- have made.
 create function leat_core.make_lanes(
     queue integer,
     keys  text[],
@@ -196,8 +195,8 @@ language plpgsql as $$ -- runs under its callers' settings
 declare
     runs tid[];
 begin
-    -- Lock lanes (FIFO keys) before runs (message batches), which is the usual lock order. Then delete runs until none
-    -- are left, because a transaction that the delete waits for may create new ones.
+    -- Lock lanes before runs, which is the usual lock order. Then delete runs until none are left, because a
+    -- transaction that the delete waits for may create new ones.
     perform from leat.lanes l where l.channel_id = channel order by l.routing_key for update;
     loop
         runs := array( -- each branch has its own index, so the rows of other queues are not read

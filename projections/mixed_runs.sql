@@ -1,9 +1,8 @@
--- How the messages of a routing key are found in mixed runs (queue rows that hold messages of several keys). An index
--- of their keys would slow down each batched publish. Instead, the log's key index gives the ids of the key's messages,
--- and the run of an id begins shortly before it.
+-- How the messages of a routing key are found in mixed runs. An index of their keys would slow down each batched
+-- publish. Instead, the log's key index gives the ids of the key's messages, and the run of an id begins shortly before
+-- it.
 
--- The message ids in a mixed run (a queue row with several routing keys) differ by less than this value. leat.wide_runs
--- has the exceptions.
+-- The message ids in a mixed run differ by less than this value. leat.wide_runs has the exceptions.
 create function leat_core.mixed_width() returns integer
 language sql immutable as $$
     select 2048
@@ -22,8 +21,8 @@ begin
 end
 $$;
 
--- Fills leat.wide_runs, which tracks the runs (message batches) whose ids lie unusually far apart, once after an
--- upgrade. Returns whether it has done so. Runs only shrink, so the table stays valid.
+-- Fills leat.wide_runs, which tracks the runs whose ids lie unusually far apart, once after an upgrade. Returns whether
+-- it has done so. Runs only shrink, so the table stays valid.
 create function leat_core.find_wide_runs() returns boolean
 language plpgsql set search_path = '' as $$
 begin
@@ -44,8 +43,7 @@ begin
 end
 $$;
 
--- Returns the first waiting mixed run (a queue row with several routing keys) of each priority, for the ready runs
--- (delayed = 0) and the delayed ones.
+-- Returns the first waiting mixed run of each priority, for the ready runs (delayed = 0) and the delayed ones.
 create function leat_core.mixed_fronts(queue integer) returns table (delayed integer, rank integer, first_id bigint)
 language sql stable as $$
     with recursive fronts (delayed, rank, first_id) as (
@@ -104,9 +102,9 @@ begin
 end
 $$;
 
--- Returns ranges that include the first_id of each waiting mixed run (a queue row with several routing keys) that
--- contains a key. It tries the key index and a scan of all mixed runs with a growing budget, so that neither a long
--- backlog nor a key with a long history is expensive by itself.
+-- Returns ranges that include the first_id of each waiting mixed run that contains a key. It tries the key index and a
+-- scan of all mixed runs with a growing budget, so that neither a long backlog nor a key with a long history is
+-- expensive by itself.
 create function leat_core.mixed_ranges(queue integer, key text) returns int8multirange
 language plpgsql stable as $$ -- runs under its callers' settings
 declare

@@ -13,9 +13,8 @@ select c.id, (select coalesce(sum(cardinality(r.ids)), 0) from leat.queue_runs r
 from leat.channels c
 where c.kind = 'queue' and c.deleted_at is null`
 
-// beginStep randomly raises the queues' floors (the lower bounds of their scans). It returns a function to call after
-// the test step, which checks that no message lies below a floor, and that the step's events account for the change in
-// each queue's length.
+// beginStep randomly raises the queues' floors. It returns a function to call after the test step, which checks that no
+// message lies below a floor, and that the step's events account for the change in each queue's length.
 func (m *model) beginStep(t *rapid.T) (check func()) {
 	if rapid.Bool().Draw(t, "raise floors") {
 		m.exec(t, `select leat_core.raise_floor(c) from leat.channels c where c.kind = 'queue' and c.deleted_at is null`)

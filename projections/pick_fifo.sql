@@ -1,7 +1,7 @@
--- Picks messages of a FIFO queue. Locks as many free lanes (FIFO keys) as seem necessary, and reads their runs (message
--- batches) in a later statement, which sees everything that was committed before the locks. A lane serves only one
--- request, so that a key has only one delivery in flight. Once a request has the minimum batch size (grain), the next
--- lane goes to the next request.
+-- Picks messages of a FIFO queue. Locks as many free lanes as seem necessary, and reads their runs in a later
+-- statement, which sees everything that was committed before the locks. A lane serves only one request, so that a key
+-- has only one delivery in flight. Once a request has the minimum batch size (grain), the next lane goes to the next
+-- request.
 --
 -- If the first message of a key has expired, it is dropped or dead-lettered before the following ones are picked. If a
 -- later message has expired, only those before it are picked.

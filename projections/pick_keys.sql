@@ -1,6 +1,6 @@
--- Prepares a standard queue for a claim by routing key, by splitting the first mixed runs (rows with messages of
--- several keys) that contain one of the keys. If others is true, it also splits a page of the remaining mixed runs, so
--- that a backlog of them is not searched repeatedly. A transaction that may stay open should not lock those.
+-- Prepares a standard queue for a claim by routing key, by splitting the first mixed runs that contain one of the keys.
+-- If others is true, it also splits a page of the remaining mixed runs, so that a backlog of them is not searched
+-- repeatedly. A transaction that may stay open should not lock those.
 create function leat_core.unmix_ready(channel leat.channels, routing_keys text[], from_ids bigint[], wants integer[], others boolean) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

@@ -10,8 +10,8 @@ begin
 end
 $$;
 
--- Splits the parcels (batches of new messages) for standard queues into runs (rows of leat.queue_runs). The runs of a
--- priority never overlap, so the queue keeps the order. The planner inlines this function and the next.
+-- Splits the parcels for standard queues into runs. The runs of a priority never overlap, so the queue keeps the order.
+-- The planner inlines this function and the next.
 create function leat_core.standard_runs(now_ timestamptz, parcels leat.parcel[])
 returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text, keys text[],
     due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb)
@@ -23,8 +23,8 @@ language sql immutable as $$
     from (select p.*, generate_series(1, cardinality(p.ids), p.run_size) as low from unnest(parcels) p where p.mode = 'standard') p
 $$;
 
--- Splits the parcels (batches of new messages) for FIFO queues into rows of leat.queue_runs: one per key of a parcel,
--- with up to 100 messages each.
+-- Splits the parcels for FIFO queues into rows of leat.queue_runs: one per key of a parcel, with up to 100 messages
+-- each.
 create function leat_core.fifo_runs(now_ timestamptz, parcels leat.parcel[])
 returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text,
     due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb, delivery bigint, cause jsonb, died_at timestamptz)
@@ -44,8 +44,8 @@ language sql immutable as $$
     where p.mode = 'fifo'
 $$;
 
--- Adds parcels (batches of new messages) to their standard queues. While the queue views are lost or being rebuilt, the
--- rows wait in leat.unplaced.
+-- Adds parcels to their standard queues. While the queue views are lost or being rebuilt, the rows wait in
+-- leat.unplaced.
 create function leat_core.place_standard(now_ timestamptz, parcels leat.parcel[], alive boolean) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -65,8 +65,8 @@ begin
 end
 $$;
 
--- Adds parcels (batches of new messages) to their FIFO queues, whose keys the caller has locked. Returns one flag per
--- message id in the arrived array: whether an open circuit dead-lettered it. Returns null if none was dead-lettered.
+-- Adds parcels to their FIFO queues, whose keys the caller has locked. Returns one flag per message id in the arrived
+-- array: whether an open circuit dead-lettered it. Returns null if none was dead-lettered.
 create function leat_core.place_fifo(now_ timestamptz, parcels leat.parcel[], queues integer[], arrived bigint[], alive boolean, wait boolean)
 returns boolean[]
 language plpgsql as $$ -- runs under its callers' settings
@@ -119,8 +119,8 @@ begin
 end
 $$;
 
--- Dead-letters the incoming messages whose circuit is not closed, with one event for each queue. Returns the parcels
--- (message batches) of FIFO queues, split into the dead messages and the others.
+-- Dead-letters the incoming messages whose circuit is not closed, with one event for each queue. Returns the parcels of
+-- FIFO queues, split into the dead messages and the others.
 create function leat_core.apply_circuits(now_ timestamptz, parcels leat.parcel[]) returns leat.parcel[]
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -169,10 +169,10 @@ begin
 end
 $$;
 
--- Moves runs (message batches) from leat.unplaced, where they wait during a rebuild, to the queue views: each run once,
--- and the runs of a key in order. Returns how many runs it has moved. If another transaction holds the append lock of a
--- key, all runs of this key stay until the next call. Only one transaction at a time does this work, and the others
--- leave the work to it. If the delay of a message is over, the next sweep makes the message ready.
+-- Moves runs from leat.unplaced, where they wait during a rebuild, to the queue views: each run once, and the runs of a
+-- key in order. Returns how many runs it has moved. If another transaction holds the append lock of a key, all runs of
+-- this key stay until the next call. Only one transaction at a time does this work, and the others leave the work to
+-- it. If the delay of a message is over, the next sweep makes the message ready.
 create function leat_core.place_unplaced() returns integer
 language plpgsql set search_path = '' as $$
 declare

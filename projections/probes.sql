@@ -1,7 +1,6 @@
 -- After its cool-down, a circuit is half-open and names one dead letter as its probe (trial message). That message
--- stays a dead letter, and the key's lane (its row in leat.lanes) stays ready, until a claim takes the lane. So users
--- find and handle it like any other dead letter while the queue has no consumer. The probe gets one attempt
--- (leat_core.fail_runs).
+-- stays a dead letter, and the key's lane stays ready, until a claim takes the lane. So users find and handle it like
+-- any other dead letter while the queue has no consumer. The probe gets one attempt (leat_core.fail_runs).
 --
 -- A non-retryable dead letter is never a probe, and later messages must not overtake it. So its circuit has no probe_at
 -- as long as it is dead.

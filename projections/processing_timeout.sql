@@ -52,9 +52,9 @@ begin
 end
 $$;
 
--- Fails the messages of locked runs (message batches) whose leases are over. Attempts that have lasted as long as the
--- processing timeout get the error class ProcessingTimeout. Runs do not record when a handler began, so this counts
--- from the delivery. The caller has locked the FIFO keys in leat.lanes.
+-- Fails the messages of locked runs whose leases are over. Attempts that have lasted as long as the processing timeout
+-- get the error class ProcessingTimeout. Runs do not record when a handler began, so this counts from the delivery. The
+-- caller has locked the FIFO keys in leat.lanes.
 create function leat_core.end_leases(channel leat.channels, now_ timestamptz, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

@@ -24,8 +24,8 @@ begin
         select f.*, case when f.fifo or f.state = $DEAD or f.channel_id = any (by_key) then f.routing_key end as own_key
         from leat_core.fold(count => true) f
     ), folded as (
-        -- An island is a sequence of neighbouring messages that can share a run (a row of leat.queue_runs): of a FIFO
-        -- key, or of a priority in a standard queue. Each run comes from one island, so that the runs never overlap.
+        -- An island is a sequence of neighbouring messages that can share a run: of a FIFO key, or of a priority in a
+        -- standard queue. Each run comes from one island, so that the runs never overlap.
         select f.*, sum(b.bytes) over w - b.bytes as before,
             (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.origin is null)
                 is distinct from (lag(f.own_key) over w, lag(f.state) over w, lag(f.deliveries) over w, lag(f.delivery) over w, lag(f.due_at) over w,

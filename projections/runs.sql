@@ -1,9 +1,9 @@
 -- A run is a row of leat.queue_runs: a batch of messages in the same state. Messages change in three steps: lock their
 -- runs, split the runs so that they have no other messages, and move the runs by an event.
 
--- Splits locked runs (message batches) so that the wanted messages have runs of their own, and returns these runs. If
--- wanted is null, all messages are wanted. The id ranges of the parts do not overlap, so a requeued message keeps its
--- place in the order. Dead letters of a standard queue are exempt, because they are unordered.
+-- Splits locked runs so that the wanted messages have runs of their own, and returns these runs. If wanted is null, all
+-- messages are wanted. The id ranges of the parts do not overlap, so a requeued message keeps its place in the order.
+-- Dead letters of a standard queue are exempt, because they are unordered.
 create function leat_core.split_runs(runs tid[], wanted int8multirange) returns tid[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -49,8 +49,8 @@ begin
 end
 $$;
 
--- Splits locked runs (message batches) wherever the routing key changes, and returns the resulting runs. Everything
--- that selects by key does this first: dead-lettering, filtered polls and key_concurrency.
+-- Splits locked runs wherever the routing key changes, and returns the resulting runs. Everything that selects by key
+-- does this first: dead-lettering, filtered polls and key_concurrency.
 create function leat_core.unmix_runs(inout runs tid[])
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -76,10 +76,10 @@ begin
 end
 $$;
 
--- Appends events of one kind for all messages of locked runs (message batches), and applies the state change that
--- leat.effects defines for that kind. Returns the new ctids of the runs, and their message ids. It also updates the
--- FIFO keys in leat.lanes, which the caller has locked. If stay is true, the runs are left unchanged, because another
--- event about them follows at once.
+-- Appends events of one kind for all messages of locked runs, and applies the state change that leat.effects defines
+-- for that kind. Returns the new ctids of the runs, and their message ids. It also updates the FIFO keys in leat.lanes,
+-- which the caller has locked. If stay is true, the runs are left unchanged, because another event about them follows
+-- at once.
 --
 -- The cost depends on the number of runs, not of messages: an event stores id ranges if that is much shorter than a
 -- list. In-flight messages are always listed by id, which is faster for histories and statistics to search.
@@ -139,8 +139,7 @@ begin
             array_agg(r.routing_key) filter (where r.dead) as dead
         from (
             select r.ctid as tid, r.routing_key, r.first_id, cardinality(r.ids) as size,
-                -- Dead letters do not affect the lane (delivery state) of their FIFO key, unless this event recovers
-                -- them.
+                -- Dead letters do not affect the lane of their FIFO key, unless this event recovers them.
                 r.fifo and (r.state < $DEAD or effect.attempts is null) as in_lane, r.fifo and r.state = $DEAD as dead,
                 case when r.state = $IN_FLIGHT then r.delivery end as delivery,
                 case

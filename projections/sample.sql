@@ -1,5 +1,5 @@
 -- Compares a sample of the queues with the log, in one snapshot and at a bounded cost. The unit is a window of
--- neighbouring message ids, whose messages share most of their events and runs (queue rows). There are three windows:
+-- neighbouring message ids, whose messages share most of their events and runs. There are three windows:
 --
 --   * the newest ids, where a fault of the engine shows first;
 --   * from a random event on, which finds messages that the views have lost;
@@ -132,7 +132,7 @@ $$;
 
 -- Compares a queue's messages with ids in [low, high) against the log: their states, priorities, routing keys,
 -- attempts, deliveries and deadlines, and whether their FIFO keys have rows in leat.lanes. The argument picked is a
--- sampled run (message batch) to include even if the search would not find it.
+-- sampled run to include even if the search would not find it.
 --
 -- Runs are indexed only by their first id, so this searches those that begin in the id range or shortly before it. Runs
 -- can overlap, so a missing message may still be in an earlier one. Only then does it scan all runs.
@@ -211,7 +211,7 @@ begin
 end
 $$;
 
--- Returns the runs (message batches) of a queue that may have ids in [low, high). It scans all of leat.queue_runs.
+-- Returns the runs of a queue that may have ids in [low, high). It scans all of leat.queue_runs.
 create function leat_core.runs_across(queue integer, low bigint, high bigint) returns setof leat.queue_runs
 language sql stable set enable_seqscan = on as $$
     select r.* from leat.queue_runs r where r.channel_id = queue and r.first_id < high and r.ids[cardinality(r.ids)] >= low

@@ -65,8 +65,8 @@ begin
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
 
-    -- Consumers mostly ack in delivery order. That covers whole runs (message batches), which this statement deletes,
-    -- and perhaps a prefix of one more run, which the next statement cuts off.
+    -- Consumers mostly ack in delivery order. That covers whole runs, which this statement deletes, and perhaps a
+    -- prefix of one more run, which the next statement cuts off.
     with known as materialized ( -- this CTE comes first, so that leat.views_alive is locked before the other tables
         select exists (select from leat.views_alive) as alive
     ), deleted as (
@@ -143,10 +143,10 @@ begin
 end
 $$;
 
--- The slow path of leat_core.ack_many, for acks that cover only part of a run (message batch), or whose messages are
--- not in flight. The "settled" argument has the indexes into message_ids that the fast path has handled. Removes the
--- other messages from their runs, and appends the ack events for both paths. Returns the statuses, the ids of all acked
--- messages, and the FIFO keys of those that it removed itself.
+-- The slow path of leat_core.ack_many, for acks that cover only part of a run, or whose messages are not in flight. The
+-- "settled" argument has the indexes into message_ids that the fast path has handled. Removes the other messages from
+-- their runs, and appends the ack events for both paths. Returns the statuses, the ids of all acked messages, and the
+-- FIFO keys of those that it removed itself.
 create function leat_core.ack_rest(
     channels    integer[],
     actors      text[],
@@ -224,8 +224,8 @@ begin
 end
 $$;
 
--- Locks the runs (message batches) that have messages in flight under these receipts, so that later statements see
--- their latest committed state and no other transaction can change them.
+-- Locks the runs that have messages in flight under these receipts, so that later statements see their latest committed
+-- state and no other transaction can change them.
 create function leat_core.lock_receipts(channels integer[], deliveries bigint[], message_ids bigint[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -250,9 +250,9 @@ begin
 end
 $$;
 
--- Locks messages in flight under these receipts, and splits their runs (message batches) so that they have no other
--- messages. Returns these runs, and a status for each message: 0 locked, 1 not in flight under this receipt.
--- leat_core.receipt_outcome tells what became of such a message.
+-- Locks messages in flight under these receipts, and splits their runs so that they have no other messages. Returns
+-- these runs, and a status for each message: 0 locked, 1 not in flight under this receipt. leat_core.receipt_outcome
+-- tells what became of such a message.
 create function leat_core.hold_receipts(
     now_        timestamptz,
     queue       integer,

@@ -86,7 +86,7 @@ begin
 end
 $$;
 
--- Handles a page each of the delays, lanes (FIFO keys), leases, times to live and circuits that are due.
+-- Handles a page each of the delays, lanes, leases, times to live and circuits that are due.
 create function leat_core.sweep_due(now_ timestamptz, low timestamptz, page integer, out channels integer[], out more boolean)
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -146,9 +146,8 @@ end
 $$;
 
 -- Ends leases that are over, which counts as a failed attempt. Removes waiting messages after their time to live. fifo
--- chooses between FIFO queues and standard queues. If one page had both, FIFO runs (message batches) whose keys other
--- transactions have locked could fill the page, and standard runs would wait. n counts the runs, and changed has their
--- channels.
+-- chooses between FIFO queues and standard queues. If one page had both, FIFO runs whose keys other transactions have
+-- locked could fill the page, and standard runs would wait. n counts the runs, and changed has their channels.
 create function leat_core.sweep_runs(now_ timestamptz, low timestamptz, page integer, fifo boolean, out n integer, out changed integer[])
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -160,8 +159,8 @@ declare
 begin
     n := 0;
     changed := '{}';
-    -- This function locks runs (message batches) before lanes (FIFO keys), the reverse of the usual lock order. It
-    -- therefore never waits for a lane, so a transaction that holds one and needs its runs is blocked only briefly.
+    -- This function locks runs before lanes, the reverse of the usual lock order. It therefore never waits for a lane,
+    -- so a transaction that holds one and needs its runs is blocked only briefly.
     with leased as materialized (
         select r.ctid as tid, r.channel_id, r.routing_key
         from leat.queue_runs r

@@ -7,9 +7,8 @@ language sql immutable as $$
     select array_positions(array_fill(true, array[size]), true)
 $$;
 
--- Builds a parcel (batch of new messages) without a due time, expiry or priority. Its run size (messages per queue row)
--- keeps rows below PostgreSQL's 2 kB compression threshold. In a queue with key_concurrency, its runs never mix routing
--- keys.
+-- Builds a parcel without a due time, expiry or priority. Its run size (messages per queue row) keeps rows below
+-- PostgreSQL's 2 kB compression threshold. In a queue with key_concurrency, its runs never mix routing keys.
 create function leat_core.parcel(
     channel integer, mode text, key_concurrency integer, keys text[], ids bigint[],
     origins bigint[] default null, parents bigint[] default null, actor text default null, headers jsonb default null
@@ -24,8 +23,8 @@ language sql stable as $$
         null, null, null, null, null, actor, headers, case when keys[1] = all (keys) then keys[1] end, keys, ids, origins, parents)::leat.parcel
 $$;
 
--- Sets the due time, expiry and priority of a parcel (batch of new messages) for a queue. Returns null if its messages
--- differ in these, or expire so soon that they need extra time to reach a consumer (leat_core.hand_over).
+-- Sets the due time, expiry and priority of a parcel for a queue. Returns null if its messages differ in these, or
+-- expire so soon that they need extra time to reach a consumer (leat_core.hand_over).
 create function leat_core.time_parcel(
     now_ timestamptz, queue leat.channels, p leat.parcel, priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[]
 ) returns leat.parcel[]
@@ -246,8 +245,8 @@ begin
 end
 $$;
 
--- Appends a message.copied event for each parcel (batch) of copies, and for each actor a message.routed event that
--- names the parents and these events.
+-- Appends a message.copied event for each parcel of copies, and for each actor a message.routed event that names the
+-- parents and these events.
 create function leat_core.log_copies(now_ timestamptz, cause text, source integer, parcels leat.parcel[], versioned integer[]) returns void
 language plpgsql as $$
 declare

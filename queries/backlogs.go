@@ -29,8 +29,8 @@ type Backlog struct {
 const backlogsSQL = `-- queries.Backlogs
 with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
 
-// backlogFrontsSQL reads only the first runs (message batches) of each priority and state, the newest dead letters, and
-// in a FIFO queue the first runs of the keys that are next, in flight or delayed.
+// backlogFrontsSQL reads only the first runs of each priority and state, the newest dead letters, and in a FIFO queue
+// the first runs of the keys that are next, in flight or delayed.
 const backlogFrontsSQL = `-- queries.BacklogFronts
 with runs as (
     select r.*
@@ -68,10 +68,10 @@ with runs as (
     where c.kind = 'queue' and c.deleted_at is null
 ),` + backlogsOfRunsSQL
 
-// backlogsOfRunsSQL computes the backlogs from runs (message batches). A run keeps its due_at when it becomes ready. A
-// delay queue, which forwards messages when they expire and has never had a consumer, does not count as a backlog. The
-// full join prevents a nested loop, whose cost would be quadratic in the number of queues; coalesce keeps the planner
-// from turning it into a left join.
+// backlogsOfRunsSQL computes the backlogs from runs. A run keeps its due_at when it becomes ready. A delay queue, which
+// forwards messages when they expire and has never had a consumer, does not count as a backlog. The full join prevents
+// a nested loop, whose cost would be quadratic in the number of queues; coalesce keeps the planner from turning it into
+// a left join.
 const backlogsOfRunsSQL = `
 counts as materialized (
     select r.channel_id, ` + countsSQL + `,

@@ -65,8 +65,8 @@ type ChannelPage struct {
 	Sum      ChannelStatus // totals over the selected channels: summed counts and maximum ages
 }
 
-// channelsSQL reads each run (a row of batched messages) of all queues once. A queue of a million messages has 5,000
-// runs or more. It reads the settings only of the channels in the page.
+// channelsSQL reads each run of all queues once. A queue of a million messages has 5,000 runs or more. It reads the
+// settings only of the channels in the page.
 const channelsSQL = `-- queries.Channels
 with counts as materialized (
     select r.channel_id, ` + countsSQL + `

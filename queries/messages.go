@@ -79,9 +79,9 @@ type MessagesFilter struct {
 	WithPayload bool // equivalent to setting Payload to WholePayload
 }
 
-// messagesSQL reads a page of a queue's messages, which are stored in runs (rows that hold several messages). It needs
-// only the runs that straddle the cursor, and as many following runs as the page has rows. Each state is read from an
-// index. In-flight runs and the waiting runs of FIFO queues have no index in ID order, so all of them are read.
+// messagesSQL reads a page of a queue's messages, which are stored in runs. It needs only the runs that straddle the
+// cursor, and as many following runs as the page has rows. Each state is read from an index. In-flight runs and the
+// waiting runs of FIFO queues have no index in ID order, so all of them are read.
 const messagesSQL = `-- queries.Messages
 with runs as (
     (

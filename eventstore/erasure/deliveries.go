@@ -5,10 +5,9 @@ import (
 	"leat/eventstore/wire"
 )
 
-// In a queue with keyConcurrency, message.delivered records the last routing key served by a claim (one operation that
-// leases messages to consumers), so that the next claim continues after it. A claim for several consumers writes that
-// key into each consumer's event, so an event can hold the key of a message that it does not list. An erasure therefore
-// removes the key from all events of a claim.
+// In a queue with keyConcurrency, message.delivered records the last routing key served by a claim, so that the next
+// claim continues after it. A claim for several consumers writes that key into each consumer's event, so an event can
+// hold the key of a message that it does not list. An erasure therefore removes the key from all events of a claim.
 
 // claim identifies the message.delivered events written by one dequeue operation. They share their channel and time.
 type claim struct {
@@ -18,8 +17,8 @@ type claim struct {
 
 func claimOf(e *wire.Event) claim { return claim{e.Channel, e.At.UnixMicro()} }
 
-// recentClaims is the minimum number of claims (dequeue operations) that a Subject remembers, in case a later event of
-// the same claim delivers an erased message.
+// recentClaims is the minimum number of claims that a Subject remembers, in case a later event of the same claim
+// delivers an erased message.
 const recentClaims = 10_000
 
 type claims struct {

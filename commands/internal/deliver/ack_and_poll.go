@@ -104,9 +104,8 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 	}
 }
 
-// crowded reports whether a FIFO queue is busy with large claims (queries that lease messages), which run one at a
-// time. FIFO acks cost almost as much, so they then run in a separate transaction, in parallel with the claim instead
-// of before it.
+// crowded reports whether a FIFO queue is busy with large claims, which run one at a time. FIFO acks cost almost as
+// much, so they then run in a separate transaction, in parallel with the claim instead of before it.
 func (dl *Deliverer) crowded(ch core.Channel) bool {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()

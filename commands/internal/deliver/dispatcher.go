@@ -17,15 +17,15 @@ const (
 	fallbackEvery = time.Second            // how often to check for messages that arrived without a wake-up
 	retryEvery    = 250 * time.Millisecond // retry interval while the views or the database are unavailable
 	claimTimeout  = 10 * time.Second
-	claimWaiters  = 100  // maximum waiting polls served by one claim (query that leases messages)
+	claimWaiters  = 100  // maximum waiting polls served by one claim
 	claimMessages = 2000 // maximum messages that one query leases for a group of polls
 	claimShare    = 100  // each waiting poll's guaranteed share of the claimMessages limit
 	settledEvery  = 64   // every nth delivery query also reads how far the log is final, which takes 0.1 ms
 	unlimited     = 1 << 30
 )
 
-// dispatcher serves the polls of one queue. Whenever messages may have become ready, it runs one claim (a query that
-// leases messages) at a time for all waiting polls.
+// dispatcher serves the polls of one queue. Whenever messages may have become ready, it runs one claim at a time for
+// all waiting polls.
 type dispatcher struct {
 	deliverer *Deliverer
 	channel   core.Channel

@@ -11,17 +11,16 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// Limits of a round: a transaction shared by acks and claims (queries that lease messages).
+// Limits of a round: a transaction shared by acks and claims.
 const (
 	roundClaims   = 64                     // maximum number of queues that deliver in one shared transaction
 	roundTimeout  = 500 * time.Millisecond // statement timeout of each delivery query in a shared transaction
 	roundFailures = 4                      // after this many delivery queries fail, a shared transaction commits only acks
 )
 
-// newRounds creates the batcher for acks and short claims (queries that lease messages), which consumers send
-// constantly. Each batch, or round, shares a transaction and a round trip, which cost as much as the jobs themselves.
-// Acks run first, so that no claimed messages are held up while an ack waits for a lock. Claims thus also see the FIFO
-// keys that the acks have unblocked.
+// newRounds creates the batcher for acks and short claims, which consumers send constantly. Each batch, or round,
+// shares a transaction and a round trip, which cost as much as the jobs themselves. Acks run first, so that no claimed
+// messages are held up while an ack waits for a lock. Claims thus also see the FIFO keys that the acks have unblocked.
 func (dl *Deliverer) newRounds() *batch.Coalescer[batch.Job] {
 	return &batch.Coalescer[batch.Job]{
 		Parallel:  roundBatches,
@@ -34,8 +33,7 @@ func (dl *Deliverer) newRounds() *batch.Coalescer[batch.Job] {
 	}
 }
 
-// roundClaim is one queue's claim (query that leases messages) in a shared transaction, with the acks sent along with
-// its polls.
+// roundClaim is one queue's claim in a shared transaction, with the acks sent along with its polls.
 type roundClaim struct {
 	*claimJob
 	acks        []*ackJob
@@ -57,8 +55,7 @@ func (c *roundClaim) Size() (items, weight int) {
 	return items, 1
 }
 
-// round runs acks and claims (queries that lease messages) in one transaction. If a claim fails, it retries the
-// transaction without it.
+// round runs acks and claims in one transaction. If a claim fails, it retries the transaction without it.
 func (dl *Deliverer) round(jobs []batch.Job) error {
 	var (
 		acks   []*ackJob
@@ -100,8 +97,7 @@ func timedOut(err error) bool {
 const limitClaimsSQL = `-- commands.limitClaims
 select clock_timestamp(), set_config('lock_timeout', '100ms', true), set_config('statement_timeout', $1::bigint::text, true)`
 
-// commitRound runs acks and claims (queries that lease messages) in one transaction. failed is the index of the claim
-// that failed, or -1.
+// commitRound runs acks and claims in one transaction. failed is the index of the claim that failed, or -1.
 func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed int, err error) {
 	var statements []stmt.Statement
 	lone := len(acks) == 0 && len(claims) == 1

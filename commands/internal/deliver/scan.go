@@ -13,8 +13,8 @@ import (
 // with other queues.
 const maxSharedScan = 50 * time.Millisecond
 
-// errEvicted means that a claim (query that leases messages) and its acks were dropped from a shared transaction
-// without effect, and must run separately.
+// errEvicted means that a claim and its acks were dropped from a shared transaction without effect, and must run
+// separately.
 var errEvicted = errors.New("the claim has left its round")
 
 // shares reports whether the queue's next scan runs in a shared transaction, where it can delay other queues.
