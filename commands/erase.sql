@@ -149,7 +149,7 @@ declare
     piece  record;
 begin
     return query select o from unnest(origins) o where o >= low and o < high;
-    for piece in select * from leat_core.index_pieces(leat_core.message_terms(origins), greatest(low, lower(wanted)), high) loop
+    for piece in select * from leat_core.index_ranges(leat_core.message_terms(origins), greatest(low, lower(wanted)), high) loop
         return query
         select e.position
         from leat.events e
@@ -228,7 +228,7 @@ declare
 begin
     -- Find the messages' events through the key index, which lists them under search terms derived from the message IDs
     -- (see leat_core.entries_in).
-    for piece in select * from leat_core.index_pieces(leat_core.message_terms(ids), later, high) loop
+    for piece in select * from leat_core.index_ranges(leat_core.message_terms(ids), later, high) loop
         begin -- this subtransaction is rolled back to release its partition locks, as in leat_core.walk
             return query
             select e.position
@@ -271,7 +271,7 @@ begin
     -- Search for projection errors only if there is a custom projection: the errors of the built-in ones contain no
     -- message data.
     if exists (select from leat.projections p where p.name not in ('statistics', 'failures', 'consumers', 'causes')) then
-        for piece in select * from leat_core.index_pieces('{0}', later, high) loop
+        for piece in select * from leat_core.index_ranges('{0}', later, high) loop
             return query
             select e.position
             from leat.events e

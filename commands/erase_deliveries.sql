@@ -32,7 +32,7 @@ language plpgsql stable set search_path = '' set enable_seqscan = off set jit = 
 declare
     piece record;
 begin
-    for piece in select * from leat_core.index_pieces(array[leat_core.key_term(key)], low, high) loop
+    for piece in select * from leat_core.index_ranges(array[leat_core.key_term(key)], low, high) loop
         return query
         select e.position
         from leat.events e

@@ -95,7 +95,7 @@ func TestPollsGetTheirMax(t *testing.T) {
 	}
 }
 
-// leat_core.share hands out all requested messages, in order. No poll gets more than it asked for, and the shares are
+// leat_core.divide_picks hands out all requested messages, in order. No poll gets more than it asked for, and the shares are
 // as even as the round-robin quantum allows.
 func TestShareProperties(t *testing.T) {
 	t.Parallel()
@@ -118,7 +118,7 @@ func TestShareProperties(t *testing.T) {
 		grain := rapid.IntRange(1, 16).Draw(t, "grain")
 		rows, err := pool.Query(ctx, `
 			select p.request, p.tid::text || '/' || p.start, p.upto - p.start + 1, p.size
-			from unnest(leat_core.share(array(
+			from unnest(leat_core.divide_picks(array(
 				select row(format('(%s,1)', n)::tid, 1, 1, u.size, u.size)::leat.pick
 				from unnest($1::integer[]) with ordinality u (size, n)), $2, $3)) with ordinality p (tid, request, start, upto, size, n)
 			order by p.n`, sizes, wants, grain)

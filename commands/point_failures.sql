@@ -63,7 +63,7 @@ begin
         raise exception 'Point % of stream % no longer has this lease.', p.name, stream using errcode = 'LE035';
     end if;
     start := leat_core.find_start(stream, 'offset', now_.next_offset);
-    if (place >= now_.next_offset and leat_core.first_for(p, now_.partition, now_.next_offset, least(place, start.end_offset),
+    if (place >= now_.next_offset and leat_core.first_matching_offset(p, now_.partition, now_.next_offset, least(place, start.end_offset),
         case when p.partitions > 1 then p.key_pattern else '' end) = place) is not true
     then
         raise exception 'Point % of stream % is at offset %, not %: only its next message can fail or be skipped.', p.name, stream, now_.next_offset, place
@@ -139,7 +139,7 @@ create function leat.fail_point(stream text, point text, stream_offset bigint, r
 language sql security definer set search_path = '' as $$
     select f.outcome
     from leat_core.count_failure(stream, point, stream_offset, reason, leat_core.sql_actor(null),
-        coalesce(generation, leat_core.generation_read(leat_core.find_point(stream, point, false)))) f
+        coalesce(generation, leat_core.last_read_generation(leat_core.find_point(stream, point, false)))) f
 $$;
 comment on function leat.fail_point is 'Counts a failed attempt at the next message of a point. Returns retry, or what the failure policy did: stopped or parked.';
 

@@ -36,7 +36,7 @@ $$;
 
 -- Returns the generation (which each reset changes) that a point had when this transaction last called leat.read_point
 -- for it, or null.
-create function leat_core.generation_read(p leat.points) returns bigint
+create function leat_core.last_read_generation(p leat.points) returns bigint
 language sql stable set search_path = '' as $$
     select (nullif(current_setting('leat.points_read', true), '')::jsonb ->> (p.channel_id || '/' || p.name))::bigint
 $$;
@@ -81,7 +81,7 @@ begin
         return false; -- already committed; no error even for a replaced reader that retries after a lost response
     elsif reader <> p.reader or now_.name is null or now_.lease <> held then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
-    elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_for(
+    elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_matching_offset(
         p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when p.partitions > 1 then p.key_pattern else '' end)
     then
         raise exception 'Point % of stream % is at offset %, not %.', point, stream, now_.next_offset, first
@@ -169,7 +169,7 @@ begin
     perform set_config('leat.points_read', (coalesce(nullif(current_setting('leat.points_read', true), ''), '{}')::jsonb
         || jsonb_build_object(p.channel_id || '/' || p.name, p.generation))::text, true);
     if p.paused = '' then
-        first := leat_core.pass_others(p, 0, start.next_offset, start.end_offset, leat_core.sql_actor(null));
+        first := leat_core.skip_unmatched(p, 0, start.next_offset, start.end_offset, leat_core.sql_actor(null));
     end if;
     if p.failures @> jsonb_build_object('offset', first, 'generation', p.generation)
         and to_timestamp((p.failures ->> 'retryAt')::float8) > clock_timestamp()
@@ -198,7 +198,7 @@ create function leat.commit_point(stream text, point text, first_offset bigint, 
 language plpgsql security definer set search_path = '' as $$
 begin
     if not leat_core.advance_point(stream, point, first_offset, last_offset, leat_core.sql_actor(null),
-        generation => coalesce(generation, leat_core.generation_read(leat_core.find_point(stream, point, true))))
+        generation => coalesce(generation, leat_core.last_read_generation(leat_core.find_point(stream, point, true))))
     then
         raise exception 'Point % of stream % is past offset % already.', point, stream, last_offset using errcode = 'LE037';
     end if;

@@ -6,14 +6,14 @@
 
 -- Looks up terms (search key hashes) in [low, high). Returns log ranges that cover it, in any order: indexed ones with
 -- their candidate positions, and others for the caller to scan. This suits many terms with few events each.
-create function leat_core.index_pieces(terms integer[], low bigint, high bigint) returns table (first bigint, last bigint, positions bigint[])
+create function leat_core.index_ranges(terms integer[], low bigint, high bigint) returns table (first bigint, last bigint, positions bigint[])
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     with spans as materialized (
-        select s, s.low, s.high from leat.key_spans s where s.low < index_pieces.high and s.high > index_pieces.low and index_pieces.low < index_pieces.high
+        select s, s.low, s.high from leat.key_spans s where s.low < index_ranges.high and s.high > index_ranges.low and index_ranges.low < index_ranges.high
     )
     select min(f.position), max(f.position), array_agg(distinct f.position)
     from spans s, unnest(terms) t (term), lateral (
-        select leat_core.entry_position(unnest(leat_core.term_entries(s.s, t.term, int8range(index_pieces.low, index_pieces.high), false, null)), s.high)
+        select leat_core.entry_position(unnest(leat_core.term_entries(s.s, t.term, int8range(index_ranges.low, index_ranges.high), false, null)), s.high)
     ) f (position)
     having count(*) > 0
     union all
@@ -57,7 +57,7 @@ declare
     piece   record;
     origins bigint[];
 begin
-    for piece in select * from leat_core.index_pieces(array[leat_core.dedup_term(dedup_id)], 1, upto + 1) loop
+    for piece in select * from leat_core.index_ranges(array[leat_core.dedup_term(dedup_id)], 1, upto + 1) loop
         origins := origins || coalesce(piece.positions, array(
             select w.position
             from leat_core.walk($q$
@@ -118,7 +118,7 @@ begin
     end loop;
     if leat_core.in_few_partitions(positions[1:enough]) <> positions then
         positions := leat_core.in_few_partitions(positions[1:enough]);
-        rest := whole - leat_core.up_to(positions[cardinality(positions)], backwards);
+        rest := whole - leat_core.range_up_to(positions[cardinality(positions)], backwards);
     end if;
     first := lower(whole - rest);
     last := upper(whole - rest) - 1;
@@ -143,7 +143,7 @@ begin
         got := leat_core.term_entries(span, term, searched, backwards, most);
         entries := entries || got;
         if cardinality(got) = most then
-            searched := searched * leat_core.up_to(leat_core.entry_position(got[most], span.high), backwards);
+            searched := searched * leat_core.range_up_to(leat_core.entry_position(got[most], span.high), backwards);
         end if;
     end loop;
     positions := '{}';
@@ -162,7 +162,7 @@ end
 $$;
 
 -- Returns the range of positions up to and including place, in the direction of the search.
-create function leat_core.up_to(place bigint, backwards boolean) returns int8range
+create function leat_core.range_up_to(place bigint, backwards boolean) returns int8range
 language sql immutable as $$
     select case when backwards then int8range(place, null) else int8range(null, place + 1) end
 $$;

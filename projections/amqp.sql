@@ -47,7 +47,7 @@ language sql immutable as $$
 $$;
 
 -- Returns a cutoff time: a new message that expires before it might not reach a waiting consumer in time.
-create function leat_core.too_soon(now_ timestamptz) returns timestamptz
+create function leat_core.expiry_cutoff(now_ timestamptz) returns timestamptz
 language sql stable as $$
     select now_ + interval '100 ms'
 $$;

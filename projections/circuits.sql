@@ -83,7 +83,7 @@ begin
             opened_at = coalesce(c.opened_at, excluded.opened_at), changed_at = excluded.changed_at,
             probe_at = excluded.probe_at, admitted = excluded.admitted, late_arrivals = excluded.late_arrivals
     returning nullif(c.opened_at, now_) into since;
-    moved := leat_core.kill_waiting(channel.id, now_, actor, array[key]);
+    moved := leat_core.dead_letter_waiting(channel.id, now_, actor, array[key]);
     perform leat_core.fence();
     insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
     values (now_, 'circuit.opened', channel.id, key, actor, probe, case when culprit is not null then array[culprit] end,
@@ -95,7 +95,7 @@ $$;
 
 -- Moves the waiting messages of keys to the dead letters where the circuit is not closed. Messages that the circuit
 -- admits stay. Returns how many messages died. The caller has locked the keys in leat.lanes.
-create function leat_core.kill_waiting(channel integer, now_ timestamptz, actor text, keys text[]) returns bigint
+create function leat_core.dead_letter_waiting(channel integer, now_ timestamptz, actor text, keys text[]) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
     runs     tid[];
@@ -190,7 +190,7 @@ begin
         for update;
     end loop;
     if circuit.late_arrivals and not recover then
-        moved := leat_core.kill_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
+        moved := leat_core.dead_letter_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
     end if;
     delete from leat.circuits c where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
     if circuit.state = 'closed' then -- the circuit was not open: its row existed only to count failures
@@ -252,7 +252,7 @@ begin
             if circuit.state = 'closing' then
                 size := leat_core.end_circuit(circuit, now_, 'leat', true, case when circuit.message_id is null then 'empty' else 'probe' end);
             else
-                size := leat_core.kill_waiting(circuit.channel_id, now_, 'leat', array[circuit.routing_key]);
+                size := leat_core.dead_letter_waiting(circuit.channel_id, now_, 'leat', array[circuit.routing_key]);
                 update leat.circuits c set late_arrivals = false
                 where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
             end if;

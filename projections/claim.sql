@@ -1,6 +1,6 @@
 -- Returns the headers and payload that a delivery includes for a message, with the headers in extra overriding its own.
 -- The planner inlines this function and the next two.
-create function leat_core.carried(own jsonb, body bytea, extra jsonb) returns table (headers text, payload bytea)
+create function leat_core.delivery_content(own jsonb, body bytea, extra jsonb) returns table (headers text, payload bytea)
 language sql stable as $$
     select case
             when extra is not null then (coalesce(own, '{}') || extra)::text
@@ -14,7 +14,7 @@ create function leat_core.contents(origin bigint, extra jsonb)
 returns table (at timestamptz, channel_id integer, content_type text, headers text, payload bytea, causes jsonb)
 language sql stable as $$
     select e.at, e.channel_id, e.content_type, c.headers, c.payload, e.data -> 'causedBy'
-    from leat_core.active_events() e, leat_core.carried(e.headers, e.payload, extra) c
+    from leat_core.active_events() e, leat_core.delivery_content(e.headers, e.payload, extra) c
     where e.position = origin
     offset 0
 $$;
@@ -233,7 +233,7 @@ begin
         select m.n, drawn[m.n], ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
             m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes
         from rows from (leat_core.delivered(drawn), leat_core.contents_at(array(select o.origin from leat_core.delivered(drawn) o))) m
-        cross join lateral leat_core.carried(m.headers, m.payload, m.extra) e
+        cross join lateral leat_core.delivery_content(m.headers, m.payload, m.extra) e
         where m.at is not null;
     end if;
 end

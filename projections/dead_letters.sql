@@ -221,7 +221,7 @@ language sql immutable parallel safe as $$
 $$;
 
 -- Reports whether a filter chooses dead letters with this cause and time of death.
-create function leat_core.died_as(cause jsonb, died_at timestamptz, filter leat.dead_filter) returns boolean
+create function leat_core.death_matches(cause jsonb, died_at timestamptz, filter leat.dead_filter) returns boolean
 language sql immutable as $$
     select (filter.reason is null or cause ->> 'reason' = filter.reason)
        and (filter.detail is null or leat_core.has_detail(cause, filter.detail))
@@ -235,7 +235,7 @@ $$;
 create function leat_core.is_chosen(run leat.queue_runs, filter leat.dead_filter) returns boolean
 language sql immutable as $$
     select (filter.routing_key is null or run.routing_key = filter.routing_key)
-       and leat_core.died_as(run.cause, run.died_at, filter)
+       and leat_core.death_matches(run.cause, run.died_at, filter)
        and (filter.ids is null or filter.ids && int8range(run.first_id, run.ids[cardinality(run.ids)], '[]'))
 $$;
 

@@ -88,14 +88,14 @@ language sql stable as $$
 $$;
 
 -- Returns the publish result that leat.dedup stores for a message with one copy.
-create function leat_core.answer(target text) returns jsonb
+create function leat_core.dedup_result(target text) returns jsonb
 language sql stable as $$
     select jsonb_build_array(jsonb_build_object('target', target))
 $$;
 
 -- Returns the publish result that leat.dedup stores for each message: an object per copy, plus one without a target if
 -- the message itself was dead-lettered on arrival.
-create function leat_core.answers(
+create function leat_core.dedup_results(
     size integer, targets leat.channels[], published_to integer, msg_indexes integer[], channels integer[], dead boolean[] default null, out answers jsonb[]
 )
 language plpgsql as $$
@@ -107,7 +107,7 @@ declare
 begin
     answers := array_fill(null::jsonb, array[size]);
     foreach target in array targets loop
-        alive := case when target.id <> published_to then leat_core.answer(target.name) end;
+        alive := case when target.id <> published_to then leat_core.dedup_result(target.name) end;
         while channels[i] = target.id loop
             one := case when dead[i] then jsonb_set(coalesce(alive, '[{}]'), '{0,dead}', 'true') else alive end;
             answers[msg_indexes[i]] := coalesce(answers[msg_indexes[i]] || one, one);
@@ -125,7 +125,7 @@ declare
     answers jsonb[];
 begin
     if w.dead is not null then
-        answers := leat_core.answers(cardinality(w.ids), targets, channel, w.msg_indexes, w.channels, w.dead);
+        answers := leat_core.dedup_results(cardinality(w.ids), targets, channel, w.msg_indexes, w.channels, w.dead);
         update leat.dedup d
         set answer = answers[array_position(w.ids, d.message_id)]
         where d.channel_id = channel and d.dedup_id = any (array(select dedup_ids[a.n] from unnest(w.msg_indexes, w.dead) a (n, dead) where a.dead));

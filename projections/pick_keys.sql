@@ -132,7 +132,7 @@ begin
         need := need - part;
         exit when need = 0;
     end loop;
-    return case when picks = '{}' then picks else leat_core.share(picks, wants, grain) end;
+    return case when picks = '{}' then picks else leat_core.divide_picks(picks, wants, grain) end;
 end
 $$;
 

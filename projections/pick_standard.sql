@@ -125,13 +125,13 @@ begin
     then
         return picks;
     end if;
-    return leat_core.share(picks, wants, grain);
+    return leat_core.divide_picks(picks, wants, grain);
 end
 $$;
 
 -- Divides the picked messages among the requests when there are too few for all. Shares are equal, but no smaller than
 -- the minimum batch size (grain). Requests are served in order, so the last ones may get nothing.
-create function leat_core.share(picks leat.pick[], wants integer[], grain integer) returns leat.pick[]
+create function leat_core.divide_picks(picks leat.pick[], wants integer[], grain integer) returns leat.pick[]
 language plpgsql as $$
 declare
     shares  integer[] := array_fill(0, array[cardinality(wants)]);

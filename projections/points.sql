@@ -55,7 +55,7 @@ $$;
 -- Returns the first offset in [low, high) whose message a point's partition has to process, or high if there is none. A
 -- pattern further restricts the keys. An erased message has lost its key, so it belongs to no partition of a group.
 -- Trimmed messages are unknown, so they are assumed to match.
-create function leat_core.first_for(p leat.points, part integer, low bigint, high bigint, pattern text default '') returns bigint
+create function leat_core.first_matching_offset(p leat.points, part integer, low bigint, high bigint, pattern text default '') returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
     page   integer := 8;
@@ -121,7 +121,7 @@ begin
     if exists (
         select from leat.point_cursors c
         where c.channel_id = p.channel_id and c.name = p.name and c.partition = coalesce(part, c.partition)
-          and case when c.next_offset <= place then leat_core.first_for(p, c.partition, c.next_offset, place + 1) <= place end)
+          and case when c.next_offset <= place then leat_core.first_matching_offset(p, c.partition, c.next_offset, place + 1) <= place end)
     then
         return 'pending';
     elsif not p.failures ? 'offset' then -- the point has never given up on a message
@@ -143,10 +143,10 @@ $$;
 
 -- Advances a partition of a replication point from the offset low to the next message that it has to process, but not
 -- beyond high, and returns that offset. It never waits for a lock.
-create function leat_core.pass_others(p leat.points, part integer, low bigint, high bigint, actor text) returns bigint
+create function leat_core.skip_unmatched(p leat.points, part integer, low bigint, high bigint, actor text) returns bigint
 language plpgsql set search_path = '' as $$
 declare
-    next_ bigint := leat_core.first_for(p, part, low, high);
+    next_ bigint := leat_core.first_matching_offset(p, part, low, high);
 begin
     if next_ > low and current_setting('transaction_read_only') = 'off' then
         perform from leat_core.commit_points(array[p.channel_id], array[p.name], array[part::smallint], array[next_ - 1], null, null, array[actor],
@@ -158,7 +158,7 @@ $$;
 
 -- Advances a stream's points past the non-matching messages from low to high, before retention trims them. Otherwise a
 -- point without a reader would report them as lost.
-create function leat_core.pass_trimmed(channel integer, low bigint, high bigint) returns void
+create function leat_core.skip_unmatched_before_trim(channel integer, low bigint, high bigint) returns void
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     behind record;
@@ -169,7 +169,7 @@ begin
         join leat.point_cursors c on c.channel_id = p.channel_id and c.name = p.name
         where p.channel_id = channel and (p.partitions > 1 or p.match is not null) and c.next_offset >= low and c.next_offset < high
     loop
-        perform leat_core.pass_others(behind.point, behind.partition, behind.next_offset, high, 'leat');
+        perform leat_core.skip_unmatched(behind.point, behind.partition, behind.next_offset, high, 'leat');
     end loop;
 end
 $$;

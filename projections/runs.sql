@@ -201,7 +201,7 @@ begin
             if effect.state is null then
                 perform leat_core.leave_circuits(now_, array[channel], keys, ids, false, actor);
             else
-                perform leat_core.kill_waiting(channel, now_, actor, keys);
+                perform leat_core.dead_letter_waiting(channel, now_, actor, keys);
             end if;
         end if;
         perform leat_core.free_lanes(now_, array[channel], keys, counts, case when effect.state <= $DELAYED then heads end);

@@ -125,7 +125,7 @@ begin
             perform leat_core.need_views();
         end if;
         select r.* into rest
-        from leat_core.ack_rest(channels, actors, deliveries, starts, message_ids, whole.places) r;
+        from leat_core.ack_remaining(channels, actors, deliveries, starts, message_ids, whole.places) r;
         whole.channels := whole.channels || rest.of_channels;
         whole.keys := whole.keys || rest.keys;
         whole.counts := whole.counts || rest.counts;
@@ -147,7 +147,7 @@ $$;
 -- "settled" argument has the indexes into message_ids that the fast path has handled. Removes the other messages from
 -- their runs, and appends the ack events for both paths. Returns the statuses, the ids of all acked messages, and the
 -- FIFO keys of those that it removed itself.
-create function leat_core.ack_rest(
+create function leat_core.ack_remaining(
     channels    integer[],
     actors      text[],
     deliveries  bigint[],
@@ -170,7 +170,7 @@ begin
     with held as materialized (
         select r.ctid as tid, r.*
         from leat.queue_runs r
-        where r.delivery = any (ack_rest.deliveries) and r.state = $IN_FLIGHT and coalesce(r.due_at > now_, false) and r.channel_id = any (channels)
+        where r.delivery = any (ack_remaining.deliveries) and r.state = $IN_FLIGHT and coalesce(r.due_at > now_, false) and r.channel_id = any (channels)
           and (cardinality(message_ids) > 100 or r.ids && message_ids)
     ), asked as materialized (
         select min(u.n) as n, channels[groups[u.n]] as channel, deliveries[groups[u.n]] as delivery, message_ids[u.n] as id

@@ -136,7 +136,7 @@ begin
         from replayed r
         left join leat_core.events_within(leat_core.close_gaps(array(select distinct d.changed from replayed d where deaths and d.state = $DEAD))) e
             on e.position = r.changed
-        where e.position is null or leat_core.died_as(e.cause, e.at, filter)
+        where e.position is null or leat_core.death_matches(e.cause, e.at, filter)
         order by r.id
         limit most
     ), events as materialized (

@@ -250,7 +250,7 @@ begin
         end loop;
         oldest := (select e.at from leat_core.stream_event(stream.channel_id, coalesce(trimmed.first_offset, stream.first_offset)) e);
         continue when trimmed.first_offset is null and oldest is not distinct from stream.first_at;
-        perform leat_core.pass_trimmed(stream.channel_id, stream.first_offset, trimmed.first_offset);
+        perform leat_core.skip_unmatched_before_trim(stream.channel_id, stream.first_offset, trimmed.first_offset);
         update leat.streams s
         set first_offset = coalesce(trimmed.first_offset, s.first_offset), first_bytes = stream.first_bytes + coalesce(trimmed.bytes, 0), first_at = oldest
         where s.channel_id = stream.channel_id;

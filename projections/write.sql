@@ -162,8 +162,8 @@ begin
             end if;
             step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
                 case
-                    when single_target is not null then array_fill(leat_core.answer(target.name), array[size])
-                    when r.names is not null then leat_core.answers(size, r.targets, channel, r.msg_indexes, r.channels) end,
+                    when single_target is not null then array_fill(leat_core.dedup_result(target.name), array[size])
+                    when r.names is not null then leat_core.dedup_results(size, r.targets, channel, r.msg_indexes, r.channels) end,
                 ids, statuses);
             ids := step.ids;
             statuses := step.statuses;
@@ -212,7 +212,7 @@ begin
             expires_ats[n] := coalesce(expires_ats[n], now_ + ttls[n]);
         end loop;
         if one_parcel then
-            parcels := leat_core.time_parcel(now_, target, parcels[1], priorities, due_ats, expires_ats);
+            parcels := leat_core.schedule_parcel(now_, target, parcels[1], priorities, due_ats, expires_ats);
             one_parcel := parcels is not null;
         end if;
     end if;
@@ -247,7 +247,7 @@ begin
 
     -- 5. Append the events to the log.
     if entry.message_ttl > '0' or entry.max_priority < any (priorities)
-        or entry.amqp is not null and leat_core.too_soon(now_) > any (expires_ats)
+        or entry.amqp is not null and leat_core.expiry_cutoff(now_) > any (expires_ats)
     then
         step := leat_core.apply_policy(now_, entry, size, ids, parcels, priorities, dedup_ids, due_ats, expires_ats, data);
         expires_ats := step.expires_ats;

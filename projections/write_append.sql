@@ -25,7 +25,7 @@ $$;
 
 -- Sets the due time, expiry and priority of a parcel for a queue. Returns null if its messages differ in these, or
 -- expire so soon that they need extra time to reach a consumer (leat_core.hand_over).
-create function leat_core.time_parcel(
+create function leat_core.schedule_parcel(
     now_ timestamptz, queue leat.channels, p leat.parcel, priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[]
 ) returns leat.parcel[]
 language plpgsql stable as $$
@@ -40,7 +40,7 @@ begin
     p.due_at := due_ats[1];
     p.expires_at := leat_core.expiry(now_, due_ats[1], expires_ats[1], queue.message_ttl);
     p.priority := leat_core.priority(priorities[1], queue.mode, queue.max_priority);
-    return case when (queue.amqp is not null and p.expires_at < leat_core.too_soon(now_)) is not true then array[p] end;
+    return case when (queue.amqp is not null and p.expires_at < leat_core.expiry_cutoff(now_)) is not true then array[p] end;
 end
 $$;
 
@@ -127,7 +127,7 @@ begin
                 p.due_at := due_ats[n];
                 p.expires_at := leat_core.expiry(now_, due_ats[n], expires_ats[n], target.message_ttl);
                 p.priority := leat_core.priority(priorities[n], target.mode, target.max_priority);
-                if target.amqp is not null and p.expires_at < leat_core.too_soon(now_) and p.due_at is null then
+                if target.amqp is not null and p.expires_at < leat_core.expiry_cutoff(now_) and p.due_at is null then
                     handed := leat_core.hand_over(now_, target, parcels, p);
                     parcels := handed.parcels;
                     p := handed.rest;
@@ -163,7 +163,7 @@ begin
         data[n] := case when priorities[n] > entry.max_priority then
             jsonb_strip_nulls(jsonb_build_object('priority', entry.max_priority, 'dedupId', dedup_ids[n])) end;
     end loop;
-    if entry.amqp is not null and entry.kind = 'queue' and leat_core.too_soon(now_) > any (expires_ats) then
+    if entry.amqp is not null and entry.kind = 'queue' and leat_core.expiry_cutoff(now_) > any (expires_ats) then
         expires_ats := array(
             select h.expires_at
             from unnest(ids) with ordinality m (id, n)

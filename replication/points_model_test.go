@@ -160,7 +160,7 @@ func (m *pointModel) operate() {
 	case 4:
 		m.accepted(m.Commit(ctx, "operator", "s", m.point, none, eventstore.StreamPosition{Offset: next}))
 	case 5: // advance the point as retention does before it trims the stream
-		m.must(`select leat_core.pass_trimmed(c.id, 0, $1) from leat.channels c where c.name = 's'`, min(next+10, 60))
+		m.must(`select leat_core.skip_unmatched_before_trim(c.id, 0, $1) from leat.channels c where c.name = 's'`, min(next+10, 60))
 	}
 }
 
