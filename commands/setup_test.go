@@ -5,16 +5,24 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"os"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
 	"leat/eventstore"
 	"leat/migrations/dbtest"
+	"leat/projections"
+	"leat/replication"
 )
+
+func TestMain(m *testing.M) {
+	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
+}
 
 // timeout is how long a test waits for an expected event.
 const timeout = time.Minute
@@ -211,4 +219,20 @@ func numbered(n int) []string {
 		out[i] = fmt.Sprint(i)
 	}
 	return out
+}
+
+func exec(t *testing.T, pool *pgxpool.Pool, sql string, args ...any) {
+	t.Helper()
+	_, err := pool.Exec(context.Background(), sql, args...)
+	require.NoError(t, err, sql)
+}
+
+// texts returns the rows of a query with one text column.
+func texts(t testing.TB, pool *pgxpool.Pool, sql string, args ...any) []string {
+	t.Helper()
+	rows, err := pool.Query(context.Background(), sql, args...)
+	require.NoError(t, err, sql)
+	found, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	require.NoError(t, err, sql)
+	return found
 }

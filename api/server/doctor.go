@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -253,5 +254,19 @@ func (d *doctor) database(ctx context.Context) {
 		if !found {
 			d.ok(name, "%s", details[name])
 		}
+	}
+}
+
+// flows detects message loops, in which handlers trigger each other endlessly.
+func (d *doctor) flows(ctx context.Context) {
+	switch chain, err := d.queries.Runaway(ctx); {
+	case err != nil:
+		d.wrong("flows", "", "%v", err)
+	case chain != nil:
+		d.wrong("flows", "", "a chain of causes runs away: it has grown by %d messages in %s, through %s. Handlers may be publishing in a loop; "+
+			"leat trace %d --flow shows the chain, and pausing one of its queues stops it",
+			chain.Steps, chain.Took.Round(time.Millisecond), strings.Join(chain.Channels, ", "), chain.Last)
+	default:
+		d.ok("flows", "")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -150,4 +151,38 @@ func (s Savepoints) run(ctx context.Context, statements []Statement) error {
 		err = failed
 	}
 	return eventstore.FromPg(err)
+}
+
+// Text makes a parameter that is not null.
+func Text(s string) pgtype.Text { return pgtype.Text{String: s, Valid: true} }
+
+// Interval makes a parameter from a duration.
+func Interval(d time.Duration) pgtype.Interval {
+	return pgtype.Interval{Microseconds: d.Microseconds(), Valid: true}
+}
+
+// Time makes a parameter from a time. The zero time becomes null.
+func Time(t time.Time) pgtype.Timestamptz { return pgtype.Timestamptz{Time: t, Valid: !t.IsZero()} }
+
+// NotExecuted marks the error of a step before a command's first write, such as a lookup: the command has had no effect.
+func NotExecuted(err error) error { return withOutcome(err, false) }
+
+// MaybeExecuted marks an error as having an uncertain outcome. Use it for a failure that follows a write that was, or
+// may have been, committed.
+func MaybeExecuted(err error) error { return withOutcome(err, true) }
+
+// Uncertain reports whether a failed statement may have been committed.
+func Uncertain(err error) bool {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	return ok && e.Uncertain
+}
+
+func withOutcome(err error, uncertain bool) error {
+	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
+	if !ok {
+		return err
+	}
+	marked := *e // copy the error, because all callers of a batch share it
+	marked.Uncertain = uncertain
+	return &marked
 }
