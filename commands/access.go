@@ -8,6 +8,16 @@ import (
 
 // Secret is a random credential: an API token or a session cookie. Reveal returns its value; printing it shows only its
 // ID.
+//
+// Fields:
+//
+//	ID string
+//
+// Methods:
+//
+//	GoString() string
+//	Reveal() string
+//	String() string
 type Secret = access.Secret
 
 // NewSecret makes a secret with 32 random bytes.

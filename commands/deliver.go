@@ -6,10 +6,39 @@ import (
 	"leat/commands/internal/deliver"
 )
 
-// PollRequest asks for messages of a Queue. Fields: go doc commands/internal/deliver PollRequest.
+// PollRequest asks for messages of a Queue.
+//
+// Fields:
+//
+//	Queue       string
+//	Consumer    string        // name of the consumer, for the log and for peeking; "" when not known
+//	Max         int           // how many messages at most, 1 to 1,000
+//	Wait        time.Duration // how long to wait for the first message, at most a minute
+//	Lease       time.Duration // how long the messages belong to the consumer; 0: the queue's lease
+//	RoutingKeys []string      // take only messages with one of these keys; none: any key
 type PollRequest = deliver.PollRequest
 
-// Delivery is a message under a lease, with the Receipt that settles it. Fields: go doc commands/internal/deliver Delivery.
+// Delivery is a message under a lease, with the Receipt that settles it.
+//
+// Fields:
+//
+//	Receipt         eventstore.Receipt
+//	MessageID       eventstore.MessageID
+//	OriginMessageID eventstore.MessageID
+//	Channel         string
+//	PublishedTo     string // the channel to which the message was published first; for a copy, this is another one
+//	RoutingKey      string
+//	Payload         []byte
+//	ContentType     string
+//	Headers         json.RawMessage
+//	Priority        int
+//	Attempt         int // 1 at the first delivery
+//	PublishedAt     time.Time
+//	LeaseUntil      time.Time
+//	CausedBy        []eventstore.MessageID // IDs of the messages that caused this one; a copy inherits them from the original
+//	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
+//	// older than the last restore or asynchronous failover of the database, which can lose the record of a delivery.
+//	Redelivered bool
 type Delivery = deliver.Delivery
 
 // Poll leases up to req.Max messages, in the order of the queue, and returns as soon as there is one. Settle each of
@@ -27,6 +56,11 @@ func (b Broker) Poll(ctx context.Context, req PollRequest) ([]Delivery, error) {
 }
 
 // PollResult has the Deliveries of [Broker.AckAndPoll], and in Acked the result of its acks.
+//
+// Fields:
+//
+//	Deliveries []Delivery
+//	Acked      *SettleResult // nil: there were no receipts, or the acks have failed
 type PollResult = deliver.PollResult
 
 // AckAndPoll is [Broker.Ack] followed by [Broker.Poll], usually in one transaction. In a FIFO queue, the poll can get the
@@ -41,10 +75,54 @@ func (b Broker) AckAndPoll(ctx context.Context, receipts []string, req PollReque
 	return b.deliverer.AckAndPoll(ctx, receipts, req)
 }
 
-// ConsumeRequest asks for the messages of a Queue as they arrive. Fields: go doc commands/internal/deliver ConsumeRequest.
+// ConsumeRequest asks for the messages of a Queue as they arrive.
+//
+// Fields:
+//
+//	Queue       string
+//	Consumer    string        // name of the consumer, for the log and for peeking; "" when not known
+//	Client      string        // the consumer's network address, displayed next to its name
+//	Prefetch    int           // how many deliveries may be outstanding, 1 to 65,535
+//	Lease       time.Duration // how long a delivery belongs to the consumer; 0: the queue's lease
+//	RoutingKeys []string      // only messages with one of these keys; none: any
+//	Priority    int           // at one broker, waiting consumers with a higher priority get messages first; polls have 0
+//	// Exclusive refuses all other consumers of the queue, at all brokers. If it has one already, the
+//	// error is queue_in_use.
+//	Exclusive bool
+//	// Single makes this a single active consumer: it gets messages only once all earlier Single consumers of the queue,
+//	// on any broker, have left.
+//	Single bool
 type ConsumeRequest = deliver.ConsumeRequest
 
-// Consumer gets messages from its method Next, and settles them. Methods: go doc commands/internal/deliver Consumer.
+// Consumer gets messages from its method Next, and settles them.
+//
+// Methods:
+//
+//	Ack(ctx context.Context, receipts []string) (SettleResult, error)
+//	AckReceipts(ctx context.Context, receipts []eventstore.Receipt) error
+//	Close()
+//	Extend(ctx context.Context, receipts []string, lease time.Duration) (SettleResult, time.Time, error)
+//	ExtendPrefetched( ctx context.Context, receipts []string, lease time.Duration, running func(eventstore.Receipt) time.Duration, ) (SettleResult, time.Time, error)
+//	FIFO() bool
+//	Free(receipt eventstore.Receipt)
+//	Heard()
+//	Hold(ctx context.Context) error
+//	Independent() bool
+//	Lease() time.Duration
+//	LeaseOutdated() bool
+//	MaxDeliveries() int
+//	Nack(ctx context.Context, req NackRequest) (SettleResult, error)
+//	Next(ctx context.Context, idle time.Duration) ([]Delivery, error)
+//	OnRevoke(revoked func(Revocation))
+//	OnSilence(ask func())
+//	OnTimeoutChange(changed func())
+//	Outstanding() []eventstore.Receipt
+//	Pause(paused bool)
+//	ProcessingTimeout() time.Duration
+//	Release(ctx context.Context, receipts []string) (SettleResult, error)
+//	SetPrefetch(n int)
+//	Snooze(ctx context.Context, receipts []string, delay time.Duration) (SettleResult, error)
+//	Stop()
 type Consumer = deliver.Consumer
 
 // Consume starts a consumer that has at most req.Prefetch outstanding deliveries: from 1 to 65,535, without a default.
@@ -64,12 +142,30 @@ func (b Broker) Consumers(ctx context.Context, queue string) (int, error) {
 
 // Revocation lists Receipts that a [Consumer] has lost without settling them. TimedOut says that they have reached the
 // queue's processing timeout.
+//
+// Fields:
+//
+//	Receipts []eventstore.Receipt
+//	TimedOut bool // they have reached the processing timeout
 type Revocation = deliver.Revocation
 
-// RelieveRequest names a Consumer of a Queue. Fields: go doc commands/internal/deliver RelieveRequest.
+// RelieveRequest names a Consumer of a Queue.
+//
+// Fields:
+//
+//	Queue      string
+//	Actor      string // the caller, recorded in the log
+//	Consumer   string // the name shown in the consumer list
+//	Address    string // only the connection from this address; "": all connections, and what the consumer has polled
+//	Disconnect bool   // also end the connections
 type RelieveRequest = deliver.RelieveRequest
 
 // RelieveResult counts the Connections of the consumer, and the messages that were Released.
+//
+// Fields:
+//
+//	Connections int
+//	Released    int // number of messages released
 type RelieveResult = deliver.RelieveResult
 
 // Relieve releases all messages of a consumer, at whichever brokers it is connected, without counting an attempt. The

@@ -6,10 +6,26 @@ import (
 	"leat/commands/internal/telemetry"
 )
 
-// Traces makes OpenTelemetry spans of publishes, deliveries and settlements. Details: go doc commands/internal/telemetry Traces.
+// Traces makes OpenTelemetry spans of publishes, deliveries and settlements.
+//
+// Fields:
+//
+//	// Propagator reads and writes the trace context in headers. Default: W3C Trace Context. Set it before the first span.
+//	Propagator propagation.TextMapPropagator
+//
+// Methods:
+//
+//	Receive(ctx context.Context, channel string, began time.Time, messages []Received)
+//	Settle(ctx context.Context, operation, channel string, began time.Time, receipts []eventstore.Receipt, err error)
 type Traces = telemetry.Traces
 
-// Received is a delivered message, as Traces needs it. Fields: go doc commands/internal/telemetry Received.
+// Received is a delivered message, as Traces needs it.
+//
+// Fields:
+//
+//	Receipt           eventstore.Receipt // zero for messages of streams
+//	MessageID, Origin eventstore.MessageID
+//	Headers           json.RawMessage
 type Received = telemetry.Received
 
 // NewTraces makes a Traces.
