@@ -22,15 +22,15 @@ const noteReadSQL = `-- commands.noteRead
 select leat_core.append('access.read', c.id, nullif($2, ''), null, jsonb_strip_nulls(jsonb_build_object('request', $3::text, 'message', $4::bigint)))
 from unnest($1::integer[]) c (id)`
 
-// A client's repeated read is audited only once per noteReadsEvery, so that a console page left open for hours does not
+// A client's repeated read is audited only once per noteReadsInterval, so that a console page left open for hours does not
 // flood the log. maxReads limits how many reads are remembered for this.
 const (
-	noteReadsEvery = 10 * time.Minute
-	maxReads       = 10_000
+	noteReadsInterval = 10 * time.Minute
+	maxReads          = 10_000
 )
 
-// reads remembers when each request was last audited.
-type reads struct {
+// auditedReads remembers when each request was last audited.
+type auditedReads struct {
 	mu    sync.Mutex
 	noted map[read]time.Time
 }
@@ -42,14 +42,14 @@ type read struct {
 }
 
 // isNoted reports whether the log has an event for the request already.
-func (r *reads) isNoted(which read) bool {
+func (r *auditedReads) isNoted(which read) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	at, ok := r.noted[which]
-	return ok && time.Since(at) < noteReadsEvery
+	return ok && time.Since(at) < noteReadsInterval
 }
 
-func (r *reads) note(which read) {
+func (r *auditedReads) note(which read) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.noted == nil || len(r.noted) >= maxReads {

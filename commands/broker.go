@@ -58,8 +58,8 @@ type Broker struct {
 	publisher      *publish.Publisher
 	deliverer      *deliver.Deliverer
 	tracker        *usage.Tracker
-	reads          *reads
-	tallies        *tallies
+	reads          *auditedReads
+	tallies        *lengthCache
 	transactions   chan struct{} // limits concurrent Transact calls, so that lookups and other commands get connections
 	publishWait    time.Duration
 	deadLetterPage int
@@ -84,19 +84,19 @@ func New(cfg Config) *Broker {
 		Metrics: telemetry.NewMetrics(deliver.RetryAction, deliver.DeadLetterAction, deliver.DiscardAction),
 	})
 	b := &Broker{
-		env: env, tracker: usage.NewTracker(env), reads: &reads{}, tallies: &tallies{queues: map[string]tally{}},
+		env: env, tracker: usage.NewTracker(env), reads: &auditedReads{}, tallies: &lengthCache{queues: map[string]cachedLength{}},
 		transactions:   make(chan struct{}, max(1, cfg.Pool.Config().MaxConns/4)),
 		publishWait:    cmp.Or(cfg.PublishWait, 30*time.Second),
 		deadLetterPage: cmp.Or(cfg.DeadLetterPage, 100_000),
 	}
 	b.deliverer = deliver.New(env, b.tracker)
-	b.Declarations = catalog.New(&catalog.Host{Env: env, Deleted: b.deliverer.Gone, CheckMessage: checkScheduled, Outdate: b.outdate})
+	b.Declarations = catalog.New(&catalog.Host{Env: env, Deleted: b.deliverer.Gone, CheckMessage: checkScheduled, Outdate: b.invalidateCaches})
 	b.publisher = publish.New(env, b.Declarations, b.deliverer, b.publishWait)
 	return b
 }
 
-// outdate invalidates the caches for a channel. It implements catalog.Host.Outdate.
-func (b Broker) outdate(channel string) {
+// invalidateCaches invalidates the caches for a channel. It implements catalog.Host.Outdate.
+func (b Broker) invalidateCaches(channel string) {
 	if channel == "" {
 		b.env.Channels.ForgetAll()
 	} else {

@@ -129,8 +129,8 @@ func (w *deadLetterJob) run(ctx context.Context, req DeadLetters) (DeadLettersRe
 // How long a command retries while another transaction has locked its dead letters.
 const busyTimeout = 5 * time.Second
 
-// again backs off before the next retry. It returns false once the retry timeout has expired.
-func (w *deadLetterJob) again(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
+// awaitRetry backs off before the next retry. It returns false once the retry timeout has expired.
+func (w *deadLetterJob) awaitRetry(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
 	if time.Since(since) > busyTimeout {
 		return false, nil
 	}
@@ -176,7 +176,7 @@ func (w *deadLetterJob) pages(ctx context.Context, f *DeadLettersFilter) error {
 		if busy == 0 {
 			return nil
 		}
-		if more, err := w.again(ctx, begin, &pause); err != nil || !more {
+		if more, err := w.awaitRetry(ctx, begin, &pause); err != nil || !more {
 			return err
 		}
 	}
@@ -242,7 +242,7 @@ func (w *deadLetterJob) ids(ctx context.Context, named []eventstore.MessageID) e
 		if len(busy) == 0 {
 			return nil
 		}
-		more, err := w.again(ctx, begin, &pause)
+		more, err := w.awaitRetry(ctx, begin, &pause)
 		if err != nil {
 			return err
 		}

@@ -260,7 +260,7 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 		case err != nil:
 			return err
 		default:
-			s.origins, s.blamed, more = s.origins[n:], nil, n < len(s.origins)
+			s.origins, s.producerEvents, more = s.origins[n:], nil, n < len(s.origins)
 		}
 	}
 	return nil

@@ -26,7 +26,7 @@ type archivedMessages struct {
 func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
 	found := j.Archived
 	if found == nil && j.FindArchived != nil && j.From <= j.done.End && (j.Channel == "" || j.scope != nil) {
-		if found, j.effects.cut, err = j.FindArchived(ctx); err != nil {
+		if found, j.effects.truncated, err = j.FindArchived(ctx); err != nil {
 			return err
 		}
 	}

@@ -31,8 +31,8 @@ const (
 
 // effectList collects the messages caused by those that an erasure selects, across all its batches.
 type effectList struct {
-	channels map[eventstore.MessageID]eventstore.ChannelID
-	cut      bool
+	channels  map[eventstore.MessageID]eventstore.ChannelID
+	truncated bool
 }
 
 // followEffects extends an erasure batch with its effects, meaning the messages caused by those in the batch. It does
@@ -46,18 +46,18 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 	}
 	selected := maps.Clone(s.intact)
 	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // a causal chain may pass through archived messages and back into the log
-		if err := s.cover(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
+		if err := s.searchAdded(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
 			return nil, err
 		}
 	}
 	switch {
 	case j.WithEffects:
 		err = s.addEffects(ctx, erasedEffects)
-	case !j.effects.cut:
+	case !j.effects.truncated:
 		err = s.addEffects(ctx, countedEffects)
 	}
 	if !j.WithEffects && (errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || errors.Is(err, &eventstore.Error{Code: eventstore.BatchTooLarge})) {
-		j.effects.cut, err = true, nil
+		j.effects.truncated, err = true, nil
 	}
 	for _, m := range s.subject.Messages() {
 		_, archived := j.archived.effects[m.ID]
@@ -99,7 +99,7 @@ func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
 			return nil
 		}
 		slices.Sort(added)
-		if err := s.cover(ctx, added); err != nil {
+		if err := s.searchAdded(ctx, added); err != nil {
 			return err
 		}
 		if room < 0 {
@@ -110,7 +110,7 @@ func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
 
 func (j *eraseJob) listEffects(ctx context.Context) (*ErasureEffects, error) {
 	ids := union(slices.Collect(maps.Keys(j.effects.channels)), slices.Collect(maps.Keys(j.archived.effects)))
-	list := &ErasureEffects{Count: int64(len(ids)), Complete: !j.effects.cut}
+	list := &ErasureEffects{Count: int64(len(ids)), Complete: !j.effects.truncated}
 	for _, id := range ids[:min(len(ids), listedEffects)] {
 		name, archived := j.archived.effects[id]
 		if !archived {

@@ -27,8 +27,8 @@ type erasurePage struct {
 	tx      pgx.Tx
 	maxWait time.Duration // lock timeout, because publishers queue up behind this transaction
 
-	likely    []eventstore.Position // events that this erasure transaction will probably edit
-	redaction *eventstore.Redaction
+	expectedEdits []eventstore.Position // events that this erasure transaction will probably edit
+	redaction     *eventstore.Redaction
 
 	held           time.Time // when the transaction began to block publishers; zero if it only purged queues
 	plan           erasure.Plan
@@ -41,8 +41,8 @@ type erasurePage struct {
 func newErasurePage(s *eraseSurvey, n int, tried time.Duration) *erasurePage {
 	p := &erasurePage{eraseReader: s.job.newReader(nil, s.last && n == len(s.origins)), survey: s, maxWait: min(eraseLockTarget+tried/20, 3*eraseLockTarget)}
 	p.subject.Add(s.origins[:n]...)
-	for i := range s.blamed {
-		p.subject.Blame(&s.blamed[i])
+	for i := range s.producerEvents {
+		p.subject.Blame(&s.producerEvents[i])
 	}
 	return p
 }
@@ -96,7 +96,7 @@ func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 	if err := p.load(ctx); err != nil {
 		return err
 	}
-	if p.redaction, err = eventstore.BeginRedaction(ctx, tx, p.likely); err != nil {
+	if p.redaction, err = eventstore.BeginRedaction(ctx, tx, p.expectedEdits); err != nil {
 		return err
 	}
 	keys, err := p.keys(ctx)
@@ -128,7 +128,7 @@ func (p *erasurePage) load(ctx context.Context) error {
 			if p.subject.Concerns(&events[i]) && wanted(&events[i]) {
 				positions = append(positions, events[i].Position)
 				if strings.HasPrefix(events[i].Kind, "message.") || events[i].Kind == string(eventstore.ProducerAdvanced) {
-					p.likely = append(p.likely, events[i].Position)
+					p.expectedEdits = append(p.expectedEdits, events[i].Position)
 				}
 			}
 		}
@@ -141,19 +141,19 @@ func (p *erasurePage) load(ctx context.Context) error {
 		return err
 	}
 	keys := p.subject.Keys()
-	err := read(p.survey.echoes, func(e *wire.Event) bool {
+	err := read(p.survey.relatedEvents, func(e *wire.Event) bool {
 		if e.RoutingKey != nil && !strings.HasPrefix(e.Kind, "message.") {
 			k := erasure.Key{Channel: e.Channel, Name: *e.RoutingKey}
 			return keys[k] || p.selection.SelectsKey(k)
 		}
-		return e.Kind != string(eventstore.ProducerAdvanced) || p.survey.blamed != nil || p.job.residues != nil
+		return e.Kind != string(eventstore.ProducerAdvanced) || p.survey.producerEvents != nil || p.job.residues != nil
 	})
 	if err != nil {
 		return err
 	}
 	// Read the delivery events. All events written by one leasing query record the same routing key, and by now the
 	// erasure knows which queries delivered its messages, so it can recognize their other events.
-	if err := read(p.survey.echoes, isDelivery); err != nil {
+	if err := read(p.survey.relatedEvents, isDelivery); err != nil {
 		return err
 	}
 	if err := p.catchUp(ctx, p.survey.settled); err != nil {

@@ -27,8 +27,8 @@ type eraseSurvey struct {
 	intact  map[eventstore.MessageID]bool // messages that still have their payloads
 	perKey  map[erasure.Key]int           // number of messages to erase per key
 
-	arrivals, echoes []wire.Event // publish and copy events, and other related events; without their data
-	blamed           []wire.Event // events that name the messages' producers; the first transaction pseudonymizes them all
+	arrivals, relatedEvents []wire.Event // publish and copy events, and other related events; without their data
+	producerEvents          []wire.Event // events that name the messages' producers; the first transaction pseudonymizes them all
 }
 
 // logWindow is a range of positions whose partitions one statement may lock.
@@ -66,11 +66,11 @@ func (j *eraseJob) survey(ctx context.Context, origins []eventstore.MessageID, l
 	if s.windows, err = logWindows(ctx, s.db); err != nil {
 		return nil, err
 	}
-	return s, s.cover(ctx, s.subject.Add(origins...))
+	return s, s.searchAdded(ctx, s.subject.Add(origins...))
 }
 
-// cover searches the log for the newly added messages, and for their corrections and forks.
-func (s *eraseSurvey) cover(ctx context.Context, added []eventstore.MessageID) error {
+// searchAdded searches the log for the newly added messages, and for their corrections and forks.
+func (s *eraseSurvey) searchAdded(ctx context.Context, added []eventstore.MessageID) error {
 	for {
 		s.origins = slices.Concat(added, s.origins)
 		if err := s.search(ctx, added); err != nil {
@@ -110,17 +110,17 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 			return err
 		}
 	}
-	s.echoes, s.blamed = nil, nil
-	if err := s.findProducers(ctx, keep(&s.echoes)); err != nil {
+	s.relatedEvents, s.producerEvents = nil, nil
+	if err := s.findProducers(ctx, keep(&s.relatedEvents)); err != nil {
 		return err
 	}
 	read := s.relatedEventsReader()
 	for _, w := range s.windows {
-		if err := read(ctx, keep(&s.echoes), w); err != nil {
+		if err := read(ctx, keep(&s.relatedEvents), w); err != nil {
 			return err
 		}
 		if key := s.selectedKey(); key != nil {
-			if err := s.read(ctx, keep(&s.echoes), `leat_core.deliveries_with_key($1, $2, $3, $4)`, key, s.job.scope, w.Low, w.High); err != nil {
+			if err := s.read(ctx, keep(&s.relatedEvents), `leat_core.deliveries_with_key($1, $2, $3, $4)`, key, s.job.scope, w.Low, w.High); err != nil {
 				return err
 			}
 		}
@@ -161,7 +161,7 @@ func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) err
 	}
 	blame := func(e *wire.Event) {
 		s.subject.Blame(e)
-		s.blamed = append(s.blamed, wire.Event{Channel: e.Channel, Data: slices.Clone(e.Data)})
+		s.producerEvents = append(s.producerEvents, wire.Event{Channel: e.Channel, Data: slices.Clone(e.Data)})
 	}
 	for i, w := range s.windows {
 		if kept != nil {

@@ -9,32 +9,32 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// tallyLife is how long a cached queue length is updated incrementally before a full recount, which corrects it if a
+// recountInterval is how long a cached queue length is updated incrementally before a full recount, which corrects it if a
 // database restore has lost events.
-const tallyLife = 10 * time.Minute
+const recountInterval = 10 * time.Minute
 
-// tally is a cached queue length, from which leat_core.count_ready counts a long queue without scanning it.
-type tally struct {
+// cachedLength is a cached queue length, from which leat_core.count_ready counts a long queue without scanning it.
+type cachedLength struct {
 	since, held, runs *int64
 	began             time.Time
 }
 
-// tallies caches the length of each long queue that was counted recently.
-type tallies struct {
+// lengthCache caches the length of each long queue that was counted recently.
+type lengthCache struct {
 	mu     sync.Mutex
-	queues map[string]tally
+	queues map[string]cachedLength
 }
 
-func (t *tallies) get(queue string) tally {
+func (t *lengthCache) get(queue string) cachedLength {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if known := t.queues[queue]; time.Since(known.began) < tallyLife {
+	if known := t.queues[queue]; time.Since(known.began) < recountInterval {
 		return known
 	}
-	return tally{began: time.Now()}
+	return cachedLength{began: time.Now()}
 }
 
-func (t *tallies) keep(queue string, next tally) {
+func (t *lengthCache) keep(queue string, next cachedLength) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if next.since == nil {
@@ -42,7 +42,7 @@ func (t *tallies) keep(queue string, next tally) {
 		return
 	}
 	if _, known := t.queues[queue]; !known {
-		maps.DeleteFunc(t.queues, func(_ string, old tally) bool { return time.Since(old.began) >= tallyLife })
+		maps.DeleteFunc(t.queues, func(_ string, old cachedLength) bool { return time.Since(old.began) >= recountInterval })
 	}
 	t.queues[queue] = next
 }
@@ -55,7 +55,7 @@ from leat_core.count_ready($1, $2, $3, $4) c`
 // since the last call.
 func (b Broker) Ready(ctx context.Context, queue string) (ready int64, err error) {
 	last := b.tallies.get(queue)
-	next := tally{began: last.began}
+	next := cachedLength{began: last.began}
 	err = stmt.QueryRow(ctx, b.env.Pool, readySQL, []any{queue, last.since, last.held, last.runs}, &next.since, &next.held, &next.runs, &ready)
 	if err != nil {
 		return 0, err

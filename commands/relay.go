@@ -18,9 +18,9 @@ import (
 
 // Relay intervals and page size.
 const (
-	relaysEvery  = time.Second // interval for discovering relays, and for retrying one that fails
-	relayPage    = 1000        // outbox rows relayed per transaction
-	relayTimeout = 30 * time.Second
+	relaysInterval = time.Second // interval for discovering relays, and for retrying one that fails
+	relayPage      = 1000        // outbox rows relayed per transaction
+	relayTimeout   = 30 * time.Second
 )
 
 // Relayer moves the rows of all relays. Many Relayers may run on one database. Only one of
@@ -49,7 +49,7 @@ type relayTask struct {
 
 // Run works until the context ends. While the database is unavailable, it tries again.
 func (r *Relayer) Run(ctx context.Context) error {
-	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relaysEvery, r.tasks, r.work)
+	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relaysInterval, r.tasks, r.work)
 	return nil
 }
 
@@ -85,7 +85,7 @@ func (r *Relayer) work(ctx context.Context, t relayTask) {
 		case ctx.Err() == nil:
 			r.note(ctx, t, err)
 		}
-		return relaysEvery, err
+		return relaysInterval, err
 	})
 }
 

@@ -303,7 +303,7 @@ func (r *republisher) run(ctx context.Context) error {
 	if err := r.findSuperseded(ctx); err != nil {
 		return err
 	}
-	size, began, before := r.pageSize(), time.Now(), r.republish.passed()
+	size, began, before := r.pageSize(), time.Now(), r.republish.processedCount()
 	for r.report(); !r.republish.Finished; r.report() {
 		if err := r.pause(ctx, 0); err != nil {
 			return err
@@ -312,7 +312,7 @@ func (r *republisher) run(ctx context.Context) error {
 			return err
 		}
 		if r.republish.Rate > 0 && !r.republish.Finished {
-			due := time.Duration(r.republish.passed()-before) * time.Second / time.Duration(r.republish.Rate)
+			due := time.Duration(r.republish.processedCount()-before) * time.Second / time.Duration(r.republish.Rate)
 			if err := r.pause(ctx, due-time.Since(began)); err != nil {
 				return err
 			}
@@ -321,8 +321,8 @@ func (r *republisher) run(ctx context.Context) error {
 	return nil
 }
 
-// passed counts the messages processed so far. The rate limit applies to this count.
-func (r *republish) passed() int64 { return r.Messages + r.Unroutable + r.Gone }
+// processedCount counts the messages processed so far. The rate limit applies to this count.
+func (r *republish) processedCount() int64 { return r.Messages + r.Unroutable + r.Gone }
 
 // pageSize is the number of messages in one transaction. At a limited rate it is small, so
 // that messages come evenly.

@@ -20,7 +20,7 @@ import (
 
 // Scheduler intervals.
 const (
-	schedulesEvery     = time.Second            // longest pause between checks for due schedules
+	schedulesInterval  = time.Second            // longest pause between checks for due schedules
 	minSchedulePause   = 20 * time.Millisecond  // after a publish, the pause before the next check is cut to this
 	scheduleRetryDelay = 250 * time.Millisecond // pause after an error
 	scheduleTimeout    = 10 * time.Second
@@ -45,7 +45,7 @@ type dueSchedule struct {
 func (b Broker) dueSchedules(ctx context.Context) ([]dueSchedule, error) {
 	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
 	defer cancel()
-	rows, err := b.env.Pool.Query(ctx, dueSchedulesSQL, schedulesEvery)
+	rows, err := b.env.Pool.Query(ctx, dueSchedulesSQL, schedulesInterval)
 	if err != nil {
 		return nil, err
 	}
@@ -56,10 +56,10 @@ func (b Broker) dueSchedules(ctx context.Context) ([]dueSchedule, error) {
 func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err error) {
 	soon, err := b.dueSchedules(ctx)
 	if err != nil {
-		return schedulesEvery, err
+		return schedulesInterval, err
 	}
 	began := time.Now()
-	pause = schedulesEvery
+	pause = schedulesInterval
 	for _, s := range soon {
 		if left := s.At.Sub(s.Now); left > 0 {
 			pause = min(pause, left)
@@ -67,10 +67,10 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 		}
 		switch err := b.runSchedule(ctx, s); {
 		case eventstore.Unreachable(err):
-			return schedulesEvery, err
+			return schedulesInterval, err
 		case err != nil:
 			b.noteSchedule(ctx, s, err)
-			if pause = min(pause, scheduleRetryDelay); time.Since(began) > schedulesEvery {
+			if pause = min(pause, scheduleRetryDelay); time.Since(began) > schedulesInterval {
 				return 0, nil // other schedules may be due now
 			}
 		default:
@@ -116,7 +116,7 @@ func (b Broker) runSchedule(ctx context.Context, s dueSchedule) error {
 		return errors.New("the cron expression is not due again")
 	}
 	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
-		_, err := b.publishScheduled(ctx, tx, scheduleRun{schedule: s.Name, was: s.At, due: last, next: next})
+		_, err := b.publishScheduled(ctx, tx, scheduleRun{schedule: s.Name, previous: s.At, due: last, next: next})
 		switch {
 		case errors.Is(err, pgx.ErrNoRows):
 			return nil
@@ -130,10 +130,10 @@ func (b Broker) runSchedule(ctx context.Context, s dueSchedule) error {
 
 // scheduleRun is one occurrence of a schedule.
 type scheduleRun struct {
-	schedule  string
-	actor     string    // "" is the user who declared the schedule
-	due       time.Time // for the header leat-due-at
-	was, next time.Time // next_at before and after the run
+	schedule       string
+	actor          string    // "" is the user who declared the schedule
+	due            time.Time // for the header leat-due-at
+	previous, next time.Time // next_at before and after the run
 }
 
 // publishScheduled publishes the message of a run, and records the run. The error is pgx.ErrNoRows if the schedule has
@@ -145,7 +145,7 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 		ttl     pgtype.Interval
 		headers string
 	)
-	err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLocksSQL), stmt.OneRow(takeScheduleSQL, []any{run.schedule, run.was, rfc3339(run.due)},
+	err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLocksSQL), stmt.OneRow(takeScheduleSQL, []any{run.schedule, run.previous, rfc3339(run.due)},
 		&request.Channel, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Priority, &ttl, &request.Actor, &headers))
 	if err != nil {
 		return Published{}, err
@@ -178,7 +178,7 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 	defer cancel()
 	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
 		run := scheduleRun{schedule: name, actor: actor}
-		err := stmt.QueryRow(ctx, tx, holdScheduleSQL, []any{check.ToStorable(name)}, &run.was, &run.due)
+		err := stmt.QueryRow(ctx, tx, holdScheduleSQL, []any{check.ToStorable(name)}, &run.previous, &run.due)
 		if errors.Is(err, pgx.ErrNoRows) {
 			return eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
 		} else if err != nil {
@@ -186,7 +186,7 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 		}
 		// Keep the next due time, but record this manual run like a regular one, because an erasure uses that event to
 		// find the schedule that published a message.
-		run.next = run.was
+		run.next = run.previous
 		published, err = b.publishScheduled(ctx, tx, run)
 		return err
 	})

@@ -16,12 +16,12 @@ import (
 
 // Sweeper intervals and limits.
 const (
-	sweepEvery  = core.SweepEvery
-	sweepAtMost = core.SweepAtMost
-	sweepMargin = 10 * time.Second // an incremental sweep looks back to this long before the previous sweep
-	sweepWaste  = 1000             // if a full sweep reads more dead index entries, delay the next full one by sweepMargin
-	trimEvery   = time.Second
-	trimPage    = 5000 // messages trimmed per transaction
+	sweepInterval  = core.SweepEvery
+	sweepAtMost    = core.SweepAtMost
+	sweepMargin    = 10 * time.Second // an incremental sweep looks back to this long before the previous sweep
+	maxDeadEntries = 1000             // if a full sweep reads more dead index entries, delay the next full one by sweepMargin
+	trimInterval   = time.Second
+	trimPage       = 5000 // messages trimmed per transaction
 )
 
 // Sweeper does the work that depends on time: due messages become ready, leases end,
@@ -34,10 +34,10 @@ type Sweeper struct {
 	// Wake gets the channels that have new messages to deliver. It may be nil.
 	Wake func(channels ...eventstore.ChannelID)
 
-	alarm *core.Alarm
-	full  core.Pacer // limits full sweeps, which are slow while any session holds an old snapshot
-	calm  time.Time  // there is no full sweep before this time
-	last  time.Time  // time of the last successful sweep, by the server's clock
+	alarm         *core.Alarm
+	full          core.Pacer // limits full sweeps, which are slow while any session holds an old snapshot
+	nextFullSweep time.Time  // there is no full sweep before this time
+	last          time.Time  // time of the last successful sweep, by the server's clock
 }
 
 // Run sweeps until the context ends. While the database is unavailable, it tries again.
@@ -65,7 +65,7 @@ func (s *Sweeper) trim(ctx context.Context) (pause time.Duration, err error) {
 	if err = stmt.QueryRow(ctx, s.Pool, trimSQL, []any{trimPage}, &more); more {
 		return 0, nil
 	}
-	return trimEvery, err
+	return trimInterval, err
 }
 
 // sweepSQL runs one sweep. PostgreSQL computes the time until the next work is due, because its clock is authoritative.
@@ -86,7 +86,7 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	var (
 		start    = time.Now()
 		_, full  = s.full.Due(start)
-		since    = pgtype.Timestamptz{Time: s.last.Add(-sweepMargin), Valid: (!full || start.Before(s.calm)) && !s.last.IsZero()}
+		since    = pgtype.Timestamptz{Time: s.last.Add(-sweepMargin), Valid: (!full || start.Before(s.nextFullSweep)) && !s.last.IsZero()}
 		channels []eventstore.ChannelID
 		due      pgtype.Interval
 		more     bool
@@ -95,14 +95,14 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 		short    []eventstore.ChannelID
 	)
 	unknown, learn := s.alarm.Unknown()
-	if err := stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{since, sweepEvery, unknown}, &channels, &due, &more, &wasted, &now, &short); err != nil {
-		return sweepEvery, err
+	if err := stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{since, sweepInterval, unknown}, &channels, &due, &more, &wasted, &now, &short); err != nil {
+		return sweepInterval, err
 	}
 	learn(short)
 	if !since.Valid {
 		s.full.Ran(start)
-		if wasted > sweepWaste && !more {
-			s.calm = start.Add(sweepMargin)
+		if wasted > maxDeadEntries && !more {
+			s.nextFullSweep = start.Add(sweepMargin)
 		}
 	}
 	s.last = now
@@ -113,8 +113,8 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	case more:
 		return 0, nil
 	case due.Days > 0 || due.Months > 0:
-		return sweepEvery, nil
+		return sweepInterval, nil
 	default:
-		return min(max(time.Duration(due.Microseconds)*time.Microsecond, sweepAtMost), sweepEvery), nil
+		return min(max(time.Duration(due.Microseconds)*time.Microsecond, sweepAtMost), sweepInterval), nil
 	}
 }

@@ -106,7 +106,7 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 	}
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
-	var in inputs
+	var in inputOutcome
 	err = pgx.BeginTxFunc(ctx, b.env.Pool, pgx.TxOptions{BeginQuery: beginTransactSQL}, func(tx pgx.Tx) (err error) {
 		if in, err = b.consumeInputs(ctx, tx, t); err != nil || in.repeated != nil {
 			return stmt.NotExecuted(err)
@@ -159,8 +159,8 @@ func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged 
 	return results, conflict
 }
 
-// inputs is the outcome of a transaction's acks and commits.
-type inputs struct {
+// inputOutcome is the outcome of a transaction's acks and commits.
+type inputOutcome struct {
 	fresh     bool  // at least one ack or commit took effect in this transaction
 	repeated  error // identifies an ack or commit that had already been applied
 	committed []func()
@@ -179,7 +179,7 @@ func (t *Transaction) hasAutoCause() bool {
 	}
 }
 
-func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in inputs, err error) {
+func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in inputOutcome, err error) {
 	automatic := t.hasAutoCause()
 	for i, req := range t.Ack {
 		acked, committed, err := b.deliverer.AckIn(ctx, tx, req)

@@ -29,9 +29,9 @@ type compaction struct {
 
 	unchecked []string // multiranges of the positions whose archive files must be checked first
 
-	segments []expiredSegment // Merkle segments that change
-	records  []Position       // log.resealed events that will be dropped, although kept events need them
-	carried  []tree.Stored    // contents of the dropped log.resealed events, to be appended again
+	segments       []expiredSegment // Merkle segments that change
+	records        []Position       // log.resealed events that will be dropped, although kept events need them
+	erasureRecords []tree.Stored    // contents of the dropped log.resealed events, to be appended again
 }
 
 // replacement describes a compacted partition to build: its position range and the events that it keeps. It is a row of
@@ -50,7 +50,7 @@ func (r *replacement) keeps(from, to Position) bool {
 
 func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
 	c.tx = tx
-	for _, step := range []func(context.Context) error{c.lock, c.plan, c.needChecks, c.planTree, c.verify, c.plant, c.stage, c.prune, c.swap} {
+	for _, step := range []func(context.Context) error{c.lock, c.plan, c.needChecks, c.planTree, c.verify, c.addKeptToTree, c.stage, c.prune, c.swap} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -291,6 +291,6 @@ func (c *compaction) swap(ctx context.Context) error {
 		if err := tx.QueryRow(ctx, dropLogSQL, c.next.To, c.state.pinnedAt, lows, string(data), base).Scan(&event); err != nil || event == nil {
 			return cmp.Or(err, errNoCompaction)
 		}
-		return c.carry(ctx, tx)
+		return c.reappendErasures(ctx, tx)
 	})
 }

@@ -60,7 +60,7 @@ func (c *compaction) prune(ctx context.Context) error {
 				return err
 			}
 			if len(s.Rewrites) > 0 {
-				c.carried = append(c.carried, tree.Stored{To: s.To, Salts: s.Salts, Rewrites: s.Rewrites})
+				c.erasureRecords = append(c.erasureRecords, tree.Stored{To: s.To, Salts: s.Salts, Rewrites: s.Rewrites})
 			}
 		}
 	}
@@ -89,19 +89,19 @@ func (c *compaction) pruneSegment(ctx context.Context, s *tree.Segment) error {
 	return s.Prune(kept)
 }
 
-// carry appends the records of erasures again, because their events may be among the dropped ones.
-func (c *compaction) carry(ctx context.Context, tx pgx.Tx) error {
-	for i := range c.carried {
-		if err := recordRewrites(ctx, tx, &c.carried[i], c.carried[i].Rewrites, "leat"); err != nil {
+// reappendErasures appends the records of erasures again, because their events may be among the dropped ones.
+func (c *compaction) reappendErasures(ctx context.Context, tx pgx.Tx) error {
+	for i := range c.erasureRecords {
+		if err := recordRewrites(ctx, tx, &c.erasureRecords[i], c.erasureRecords[i].Rewrites, "leat"); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// plant adds the newly kept events to the Merkle tree if the log has no hash chain, so that their digests are salted
+// addKeptToTree adds the newly kept events to the Merkle tree if the log has no hash chain, so that their digests are salted
 // too.
-func (c *compaction) plant(ctx context.Context) error {
+func (c *compaction) addKeptToTree(ctx context.Context) error {
 	for _, part := range c.parts {
 		if c.state.chained || part.High <= c.state.Begin || len(part.Positions) == 0 {
 			continue

@@ -6,8 +6,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// littleMemory makes PostgreSQL write the rows of checkDiskSQL to a file.
-const littleMemory = `set local work_mem = '64kB'`
+// lowWorkMemSQL makes PostgreSQL write the rows of checkDiskSQL to a file.
+const lowWorkMemSQL = `set local work_mem = '64kB'`
 
 // checkDiskSQL writes a megabyte into a temporary file. It takes no lock, writes no WAL,
 // and leaves nothing behind.
@@ -23,7 +23,7 @@ where filler.x <> ''`
 // CheckDisk fails with DiskFull if the database cannot write a megabyte.
 func (s *Store) CheckDisk(ctx context.Context) error {
 	return FromPg(pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, littleMemory); err != nil {
+		if _, err := tx.Exec(ctx, lowWorkMemSQL); err != nil {
 			return err
 		}
 		_, err := tx.Exec(ctx, checkDiskSQL)

@@ -14,7 +14,7 @@ import (
 // at once.
 const (
 	exclusiveLockTimeout = `set local lock_timeout = '250ms'`
-	usersEvery           = 50 * time.Millisecond
+	usersInterval        = 50 * time.Millisecond
 )
 
 // Transactions are identified by their virtual id, which every role may see.
@@ -34,8 +34,8 @@ where l.locktype = 'relation'
   and ($2::text[] is null or l.virtualtransaction = any ($2))
 group by 1, 3`
 
-// usage is a transaction that uses a table.
-type usage struct {
+// tableUser is a transaction that uses a table.
+type tableUser struct {
 	Transaction string
 	Table       string // one of the tables that the transaction uses
 	PID         int
@@ -52,7 +52,7 @@ order by a.xact_start
 limit 1`
 
 // inUse returns an error that identifies the oldest of the open transactions that block an exclusive table lock.
-func inUse(ctx context.Context, pool session, open []*usage) error {
+func inUse(ctx context.Context, pool session, open []*tableUser) error {
 	var (
 		oldest int
 		h      Holder
@@ -124,7 +124,7 @@ func awaitUsers(ctx context.Context, pool session, end time.Time, tables []strin
 		if err != nil {
 			return err
 		}
-		open, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[usage])
+		open, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[tableUser])
 		if err != nil || len(open) == 0 {
 			return err
 		}
@@ -138,7 +138,7 @@ func awaitUsers(ctx context.Context, pool session, end time.Time, tables []strin
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(usersEvery):
+		case <-time.After(usersInterval):
 		}
 	}
 }

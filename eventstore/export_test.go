@@ -39,7 +39,7 @@ func (s *Store) SealUnsalted(ctx context.Context) (*Seal, error) {
 		}
 		erased, err := readErasures(ctx, tx, seal.From-1, high)
 		if err == nil {
-			err = cover(seal, logRows(ctx, tx), unsalted(erased, false), high)
+			err = digestBlocks(seal, logRows(ctx, tx), unsalted(erased, false), high)
 		}
 		if err != nil {
 			return err

@@ -35,12 +35,12 @@ type sealSearch struct {
 	guessed []GuessedChannel
 	ids     map[ChannelID]ChannelID // maps each channel's provisional ID to the candidate ID being tried
 
-	seal    Seal
-	format1 bool
-	rows    [][][]byte // the events that the seal covers
-	erased  erasures
-	ends    []Position // candidate positions at which to split the events into several hash chain seals
-	budget  int64
+	seal        Seal
+	format1     bool
+	rows        [][][]byte // the events that the seal covers
+	erased      erasures
+	splitPoints []Position // candidate positions at which to split the events into several hash chain seals
+	budget      int64
 }
 
 const renumberSQL = `-- eventstore.renumber
@@ -116,18 +116,18 @@ func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
 	}
 	for width := ChannelID(1); width <= widest; width++ {
 		for i := first; i < end && s.budget > 0; i++ {
-			s.shift(i, width)
+			s.shiftChannelIDs(i, width)
 			if s.try(i+1, end, gaps-1, widest) {
 				return true
 			}
-			s.shift(i, -width)
+			s.shiftChannelIDs(i, -width)
 		}
 	}
 	return false
 }
 
-// shift moves a channel's guessed ID, and the following IDs that were derived from it.
-func (s *sealSearch) shift(first int, by ChannelID) {
+// shiftChannelIDs moves a channel's guessed ID, and the following IDs that were derived from it.
+func (s *sealSearch) shiftChannelIDs(first int, by ChannelID) {
 	for i := first; i < len(s.guessed) && (i == first || s.guessed[i].ID == s.guessed[i-1].ID+1); i++ {
 		s.ids[s.guessed[i].ID] += by
 	}
@@ -140,17 +140,17 @@ func (s *sealSearch) split(more int, before Position) bool {
 		return s.matches()
 	}
 	for end := before - 1; end >= max(s.seal.From, before-sealEvents) && s.budget > 0; end-- {
-		if s.ends = slices.Insert(s.ends, 0, end); s.split(more-1, end) {
+		if s.splitPoints = slices.Insert(s.splitPoints, 0, end); s.split(more-1, end) {
 			return true
 		}
-		s.ends = s.ends[1:]
+		s.splitPoints = s.splitPoints[1:]
 	}
 	return false
 }
 
 func (s *sealSearch) matches() bool {
 	const overhead = 4 << 10 // fixed cost of one trial, as an equivalent number of hashed bytes
-	seals, err := resealRange(s.seal, s.ends, s.renumbered, s.erased, s.format1)
+	seals, err := resealRange(s.seal, s.splitPoints, s.renumbered, s.erased, s.format1)
 	var last Seal
 	for _, last = range seals {
 		s.budget -= last.Bytes + overhead

@@ -41,16 +41,16 @@ const (
 )
 
 // NOTIFY serializes the commits of a database. So after a burst of notifications from SQL callers (crowd is the count,
-// crowdWithin the window), the broker switches to fast polling for the duration crowdLasts, and the callers stop
-// notifying. Waiting consumers then check for messages at the interval lookOften instead of slowPollInterval.
+// burstWindow the window), the broker switches to fast polling for the duration fastPollDuration, and the callers stop
+// notifying. Waiting consumers then check for messages at the interval fastPollInterval instead of slowPollInterval.
 const (
 	slowPollInterval = time.Second
-	lookOften        = 10 * time.Millisecond
-	crowd            = 50
-	crowdWithin      = 500 * time.Millisecond
-	crowdLasts       = 10 * time.Second
+	fastPollInterval = 10 * time.Millisecond
+	burstSize        = 50
+	burstWindow      = 500 * time.Millisecond
+	fastPollDuration = 10 * time.Second
 	// Fast polling continues this much longer, because transactions that skipped their notification may commit late.
-	crowdEnds = time.Second
+	fastPollGrace = time.Second
 )
 
 // NotifierConfig says how a Notifier reaches other brokers.
@@ -75,13 +75,13 @@ type NotifierConfig struct {
 type Notifier struct {
 	config NotifierConfig
 
-	mu          sync.Mutex
-	subscribers []func(channels ...ChannelID)
-	followers   []func()
-	others      int                    // how many other brokers are alive; 1 while this is not known
-	pending     map[ChannelID]struct{} // channels not yet announced to the other brokers
-	crowded     time.Time              // until this time the broker polls fast, so SQL callers can skip NOTIFY
-	interrupt   context.CancelFunc     // ends the wait for notifications
+	mu            sync.Mutex
+	subscribers   []func(channels ...ChannelID)
+	followers     []func()
+	otherBrokers  int                    // how many other brokers are alive; 1 while this is not known
+	pending       map[ChannelID]struct{} // channels not yet announced to the other brokers
+	fastPollUntil time.Time              // until this time the broker polls fast, so SQL callers can skip NOTIFY
+	interrupt     context.CancelFunc     // ends the wait for notifications
 }
 
 // NewNotifier returns a notifier. It communicates with other brokers only while Run is running.
@@ -91,10 +91,10 @@ func NewNotifier(config NotifierConfig) *Notifier {
 	}
 	config.Broker = cmp.Or(config.Broker, rand.Text())
 	config.AliveEvery = cmp.Or(config.AliveEvery, heartbeatInterval)
-	config.CrowdLasts = cmp.Or(config.CrowdLasts, crowdLasts)
+	config.CrowdLasts = cmp.Or(config.CrowdLasts, fastPollDuration)
 	n := &Notifier{config: config, pending: map[ChannelID]struct{}{}, interrupt: func() {}}
 	if config.URL != "" {
-		n.others = 1
+		n.otherBrokers = 1
 	}
 	return n
 }
@@ -107,7 +107,7 @@ func (n *Notifier) Broker() string { return n.config.Broker }
 func (n *Notifier) Brokers() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.others + 1
+	return n.otherBrokers + 1
 }
 
 // Subscribe registers wake. It is called with the channels that may have new messages, or
@@ -132,7 +132,7 @@ func (n *Notifier) Committed(channels ...ChannelID) {
 	n.Heard(channels...)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.others == 0 || len(channels) == 0 {
+	if n.otherBrokers == 0 || len(channels) == 0 {
 		return
 	}
 	first := len(n.pending) == 0
@@ -177,8 +177,8 @@ func parseChannels(text string) []ChannelID {
 func (n *Notifier) LookEvery() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if time.Since(n.crowded) < crowdEnds {
-		return lookOften
+	if time.Since(n.fastPollUntil) < fastPollGrace {
+		return fastPollInterval
 	}
 	return slowPollInterval
 }
@@ -236,13 +236,13 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 	var (
 		entered, looks bool
 		alive, told    time.Time
-		callers        callers
+		callers        burstDetector
 	)
 	for {
 		now := time.Now()
 		crowded, channels := n.due(now, told)
 		if !entered || crowded != looks || now.Sub(alive) >= n.config.AliveEvery {
-			if err := n.enter(ctx, conn, crowded); err != nil {
+			if err := n.renewHeartbeat(ctx, conn, crowded); err != nil {
 				return err
 			}
 			if !entered || crowded != looks {
@@ -264,35 +264,35 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 		if heard == nil || heard.PID == conn.PgConn().PID() {
 			continue
 		}
-		if heard.Channel == sqlCallers && callers.crowd() {
-			n.lookOften()
+		if heard.Channel == sqlCallers && callers.startsBurst() {
+			n.startFastPolling()
 		}
 		n.Heard(parseChannels(heard.Payload)...)
 	}
 }
 
-// callers counts notifications of SQL callers.
-type callers struct {
+// burstDetector counts notifications of SQL callers.
+type burstDetector struct {
 	began time.Time
 	count int
 }
 
-// crowd counts a NOTIFY from a SQL caller, and reports whether their rate has just reached the threshold for switching
+// startsBurst counts a NOTIFY from a SQL caller, and reports whether their rate has just reached the threshold for switching
 // to polling.
-func (c *callers) crowd() bool {
-	if time.Since(c.began) > crowdWithin {
-		*c = callers{began: time.Now()}
+func (c *burstDetector) startsBurst() bool {
+	if time.Since(c.began) > burstWindow {
+		*c = burstDetector{began: time.Now()}
 	}
 	c.count++
-	return c.count == crowd
+	return c.count == burstSize
 }
 
-// lookOften makes waiting queue and stream readers check the database frequently for a while, so that applications that
+// startFastPolling makes waiting queue and stream readers check the database frequently for a while, so that applications that
 // publish through SQL can skip NOTIFY.
-func (n *Notifier) lookOften() {
+func (n *Notifier) startFastPolling() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.crowded = time.Now().Add(n.config.CrowdLasts)
+	n.fastPollUntil = time.Now().Add(n.config.CrowdLasts)
 }
 
 // due reports whether the broker is in fast polling mode, in which SQL callers can skip NOTIFY. It also dequeues the
@@ -304,7 +304,7 @@ func (n *Notifier) due(now, told time.Time) (crowded bool, channels []ChannelID)
 		channels = slices.Collect(maps.Keys(n.pending))
 		clear(n.pending)
 	}
-	return now.Before(n.crowded), channels
+	return now.Before(n.fastPollUntil), channels
 }
 
 // listen waits for a notification. It returns nil if the broker's heartbeat, or a notification to other brokers,
@@ -315,8 +315,8 @@ func (n *Notifier) listen(ctx context.Context, conn *pgx.Conn, alive, tell time.
 	if len(n.pending) > 0 {
 		until = tell
 	}
-	if n.crowded.After(time.Now()) && n.crowded.Before(until) {
-		until = n.crowded
+	if n.fastPollUntil.After(time.Now()) && n.fastPollUntil.Before(until) {
+		until = n.fastPollUntil
 	}
 	waiting, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
@@ -375,8 +375,8 @@ const leaveSQL = `-- eventstore.leave
 delete from leat.brokers
 where id = $1`
 
-// enter renews the broker's heartbeat row in leat.brokers.
-func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error {
+// renewHeartbeat renews the broker's heartbeat row in leat.brokers.
+func (n *Notifier) renewHeartbeat(ctx context.Context, conn *pgx.Conn, looks bool) error {
 	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	var others int
@@ -384,7 +384,7 @@ func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error 
 		return fmt.Errorf("renew the broker's row in leat.brokers: %w", err)
 	}
 	n.mu.Lock()
-	n.others = others
+	n.otherBrokers = others
 	if others == 0 {
 		clear(n.pending)
 	}

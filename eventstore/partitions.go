@@ -18,15 +18,15 @@ select leat_core.close_partitions($1)`
 select leat_core.end_partition($1)`
 )
 
-// closeFor limits how long one run of Maintain spends closing partitions (recording summaries of finished ones),
+// maxClosingTime limits how long one run of Maintain spends closing partitions (recording summaries of finished ones),
 // because no new ones can be created meanwhile. After an upgrade from a release without closed partitions, the whole
 // log has to be closed.
-const closeFor = 5 * time.Second
+const maxClosingTime = 5 * time.Second
 
 // Maintain creates partitions ahead of the position sequence, and rolls over old ones. It also detects a database
 // restore, and partitions that were dropped by hand. Call it every few seconds.
 func (s *Store) Maintain(ctx context.Context) error {
-	return errors.Join(s.tendPartitions(ctx), s.EndPartition(ctx), s.NoticeRestore(ctx, false), s.TrimGaps(ctx))
+	return errors.Join(s.maintainPartitions(ctx), s.EndPartition(ctx), s.NoticeRestore(ctx, false), s.TrimGaps(ctx))
 }
 
 // MakePartitions creates missing log partitions, and closes (records summaries of) all finished ones that are due.
@@ -42,12 +42,12 @@ func (s *Store) ExtendLog(ctx context.Context) error {
 	return err
 }
 
-// tendPartitions creates missing log partitions, and then spends up to about closeFor marking finished ones as closed.
-func (s *Store) tendPartitions(ctx context.Context) error {
+// maintainPartitions creates missing log partitions, and then spends up to about maxClosingTime marking finished ones as closed.
+func (s *Store) maintainPartitions(ctx context.Context) error {
 	if err := s.ExtendLog(ctx); err != nil {
 		return err
 	}
-	_, err := s.pool.Exec(ctx, closePartitionsSQL, closeFor)
+	_, err := s.pool.Exec(ctx, closePartitionsSQL, maxClosingTime)
 	return err
 }
 
@@ -62,7 +62,7 @@ func (s *Store) EndPartition(ctx context.Context) error {
 		return err
 	}
 	s.logger().Info("a partition of the log has ended, because it is old", "age", s.PartitionAge)
-	return s.tendPartitions(ctx)
+	return s.maintainPartitions(ctx)
 }
 
 func (s *Store) logger() *slog.Logger {

@@ -108,8 +108,8 @@ type prover struct {
 	size int64
 	to   Position // the last position of the tree
 
-	archived ArchivedLog // nil: there is only the database
-	border   Position    // events before this position are read from the archive
+	archived   ArchivedLog // nil: there is only the database
+	archiveEnd Position    // events before this position are read from the archive
 
 	segments []*tree.Segment // segments loaded so far, unordered
 	events   []evidence.ProofEvent
@@ -207,7 +207,7 @@ func bytesOf(hashes []tlog.Hash) (list [][]byte) {
 // reads from the database or the archive.
 func (p *prover) hashGroups(s *tree.Segment, leaves []int64) error {
 	s.Forget()
-	return p.eachEvent(groupsOf(s, leaves), func(Position) *tree.Segment { return s }, func(e *provable) { s.Hash(&e.Event) })
+	return p.eachEvent(groupsOf(s, leaves), func(Position) *tree.Segment { return s }, func(e *provableEvent) { s.Hash(&e.Event) })
 }
 
 func (p *prover) addPaths() error {

@@ -43,7 +43,7 @@ func (s *Store) proveArchived(ctx context.Context, req *ProofRequest) (proof *ev
 		if checkpoint.parsed, err = evidence.ParseCheckpoint(last.Checkpoint); err != nil {
 			return errUnprovable(err)
 		}
-		proof, err = (&prover{ctx: ctx, archived: archived, border: endOfLog}).prove(req, &checkpoint)
+		proof, err = (&prover{ctx: ctx, archived: archived, archiveEnd: endOfLog}).prove(req, &checkpoint)
 		return err
 	})
 	if _, uncovered := errors.AsType[uncoveredError](err); uncovered {
@@ -77,30 +77,30 @@ func (s *Store) proveLive(ctx context.Context, req *ProofRequest) (proof *eviden
 		if archived.End() < border-1 {
 			return inLog(&prover{ctx: ctx})
 		}
-		return inLog(&prover{ctx: ctx, archived: archived, border: border})
+		return inLog(&prover{ctx: ctx, archived: archived, archiveEnd: border})
 	})
 	return proof, err
 }
 
 // eachEvent visits the events at the given positions in order, skipping those that no Merkle tree segment covers.
-func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.Segment, visit func(*provable)) error {
+func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.Segment, visit func(*provableEvent)) error {
 	var live []Position
 	for _, position := range positions {
 		var e *wire.Event
-		if position < p.border {
+		if position < p.archiveEnd {
 			var err error
 			if e, err = p.archived.Event(position); err != nil {
 				return err
 			}
 		}
 		if s := segmentAt(position); e != nil && s != nil {
-			visit(&provable{rowEvent: rowEvent{Event: *e}, segment: s, archived: true})
+			visit(&provableEvent{rowEvent: rowEvent{Event: *e}, segment: s, archived: true})
 		} else if p.tx != nil {
 			live = append(live, position)
 		}
 	}
 	return readEvents(p.ctx, p.tx, live, func(position Position, row [][]byte) error {
-		if e := (&provable{segment: segmentAt(position)}); e.segment != nil {
+		if e := (&provableEvent{segment: segmentAt(position)}); e.segment != nil {
 			own := make([][]byte, len(row))
 			for i := range row {
 				own[i] = bytes.Clone(row[i])
@@ -117,7 +117,7 @@ func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, e
 	found := map[Position]*tree.Segment{}
 	var live []Position
 	for _, position := range positions {
-		if position < p.border {
+		if position < p.archiveEnd {
 			s, err := p.archived.SegmentAt(position)
 			if err != nil {
 				return nil, err
@@ -144,7 +144,7 @@ func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, e
 
 // findRecords finds the log.resealed events for an archived event's rewritten fields. A proof has to withhold any field
 // that the archive rewrote with a salt that the log does not record.
-func (p *prover) findRecords(e *provable) error {
+func (p *prover) findRecords(e *provableEvent) error {
 	recorded := true
 	for i := range e.claims {
 		if c := &e.claims[i]; c.Event == 0 {

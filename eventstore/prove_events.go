@@ -13,8 +13,8 @@ import (
 
 // This file decides which events a proof has, and which of their fields it shows.
 
-// provable is an event that is covered by the Merkle tree.
-type provable struct {
+// provableEvent is an event that is covered by the Merkle tree.
+type provableEvent struct {
 	rowEvent
 	segment  *tree.Segment
 	index    int64
@@ -25,7 +25,7 @@ type provable struct {
 }
 
 // read returns the events at the given positions, skipping any that the Merkle tree does not cover.
-func (p *prover) read(positions []Position) (events []*provable, err error) {
+func (p *prover) read(positions []Position) (events []*provableEvent, err error) {
 	if len(positions) == 0 {
 		return nil, nil
 	}
@@ -37,14 +37,14 @@ func (p *prover) read(positions []Position) (events []*provable, err error) {
 	if err != nil {
 		return nil, err
 	}
-	err = p.eachEvent(positions, func(at Position) *tree.Segment { return found[at] }, func(e *provable) {
+	err = p.eachEvent(positions, func(at Position) *tree.Segment { return found[at] }, func(e *provableEvent) {
 		var member bool
 		if e.index, member = e.segment.Index(e.Position); member {
 			e.current, _ = e.segment.Current(&e.Event)
 			e.claims, events = e.segment.Claims(&e.Event, &e.current), append(events, e)
 		}
 	})
-	for i := 0; err == nil && i < len(events) && events[i].Position < p.border; i++ {
+	for i := 0; err == nil && i < len(events) && events[i].Position < p.archiveEnd; i++ {
 		err = p.findRecords(events[i])
 	}
 	return events, err
@@ -52,7 +52,7 @@ func (p *prover) read(positions []Position) (events []*provable, err error) {
 
 // addHistory adds the events that a verifier can tie to the message. It withholds the routing keys of other messages, and
 // what the erasures of other messages have rewritten: those erasures are no part of the proof.
-func (p *prover) addHistory(req *ProofRequest, history []*provable) error {
+func (p *prover) addHistory(req *ProofRequest, history []*provableEvent) error {
 	var shown []*wire.Event
 	for _, e := range history {
 		if slices.Contains(req.WithoutData, e.Position) {
@@ -61,7 +61,7 @@ func (p *prover) addHistory(req *ProofRequest, history []*provable) error {
 		shown = append(shown, &e.Event)
 	}
 	relatives := family.Of(req.MessageID, shown)
-	history = slices.DeleteFunc(history, func(e *provable) bool { return !relatives.Concerns(&e.Event) })
+	history = slices.DeleteFunc(history, func(e *provableEvent) bool { return !relatives.Concerns(&e.Event) })
 	var erasures tree.Erasures
 	for _, e := range history {
 		erasures.Note(&e.Event)
@@ -80,7 +80,7 @@ func (p *prover) addHistory(req *ProofRequest, history []*provable) error {
 	return nil
 }
 
-func (p *prover) add(e *provable) {
+func (p *prover) add(e *provableEvent) {
 	sealed := e.current
 	for _, c := range e.claims {
 		if sealed[c.Index] = c.Sealed; !e.withheld[c.Index] {

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// witness is what the last check has seen: a message, whose loss means that the database has been set back, and which
+// restoreMarker is what the last check has seen: a message, whose loss means that the database has been set back, and which
 // copy of the log the database was.
-type witness struct {
+type restoreMarker struct {
 	position *Position
 	at       *time.Time
 	copyID   *string
@@ -50,9 +50,9 @@ func (s *Store) noticeRestore(ctx context.Context, db querier, starting bool) er
 	var (
 		epoch   Position
 		cluster bool
-		next    witness
+		next    restoreMarker
 	)
-	seen := cmp.Or(s.witness.Load(), &witness{})
+	seen := cmp.Or(s.restoreMarker.Load(), &restoreMarker{})
 	rows, err := db.Query(ctx, noticeRestoreSQL, starting, seen.position, seen.at, seen.copyID)
 	if err == nil {
 		_, err = pgx.ForEachRow(rows, []any{&epoch, &cluster, &next.position, &next.at, &next.copyID}, func() error { return nil })
@@ -66,7 +66,7 @@ func (s *Store) noticeRestore(ctx context.Context, db querier, starting bool) er
 	if err != nil {
 		return fmt.Errorf("notice a restore: %w", FromPg(err))
 	}
-	s.witness.Store(&next)
+	s.restoreMarker.Store(&next)
 	if epoch != 0 {
 		s.logger().Warn("this database was restored from a copy, and lacks what was written after the copy. Streams have a new epoch: "+
 			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue. "+

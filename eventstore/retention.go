@@ -112,13 +112,13 @@ func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, erro
 	return state.LogState, err
 }
 
-// step holds options that make Store.logState load only what the next compaction needs.
-type step struct {
+// logStateOptions holds options that make Store.logState load only what the next compaction needs.
+type logStateOptions struct {
 	held    bool // a message still needs the oldest partition, so it cannot be dropped
 	digests int  // number of partitions whose chain digest is looked up
 }
 
-func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages bool) (state logState, err error) {
+func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOptions, messages bool) (state logState, err error) {
 	err = pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.checkedTo, &state.awaitsKept); err != nil {
 			return err
@@ -242,7 +242,7 @@ select exists (
 // unverified archive files prevent that, it has them verified first.
 func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) {
 	var expired bool
-	next := &step{digests: 2 * compactionPartitions}
+	next := &logStateOptions{digests: 2 * compactionPartitions}
 	if err := r.Store.pool.QueryRow(ctx, dueSQL, r.Age).Scan(&expired, &next.held); err != nil || (!expired && next.held) {
 		return 0, FromPg(err)
 	}

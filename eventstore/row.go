@@ -24,15 +24,15 @@ type rowEvent struct {
 }
 
 func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event {
-	e.Position, e.Delivery = Position(number(row[positionColumn])), Position(number(row[deliveryColumn]))
+	e.Position, e.Delivery = Position(decodeInteger(row[positionColumn])), Position(decodeInteger(row[deliveryColumn]))
 	e.At = timeOf(row[atColumn])
-	e.channel = ChannelID(number(row[channelColumn]))
+	e.channel = ChannelID(decodeInteger(row[channelColumn]))
 	e.Channel = names[e.channel]
 	setText(&e.Kind, row[kindColumn])
 	setText(&e.Actor, row[actorColumn])
 	setText(&e.ContentType, row[contentTypeColumn])
 	setText(&e.routingKey, row[routingKeyColumn])
-	e.offset, e.priority = Offset(number(row[offsetColumn])), int(number(row[priorityColumn]))
+	e.offset, e.priority = Offset(decodeInteger(row[offsetColumn])), int(decodeInteger(row[priorityColumn]))
 	e.dueAt, e.expires = timeOf(row[dueAtColumn]), timeOf(row[expiresAtColumn])
 	e.Offset, e.Priority = unlessNull(row[offsetColumn], &e.offset), unlessNull(row[priorityColumn], &e.priority)
 	e.DueAt, e.ExpiresAt = unlessNull(row[dueAtColumn], &e.dueAt), unlessNull(row[expiresAtColumn], &e.expires)
@@ -44,8 +44,8 @@ func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event 
 	return &e.Event
 }
 
-// number decodes an integer of any width. Null is 0.
-func number(value []byte) int64 {
+// decodeInteger decodes an integer of any width. Null is 0.
+func decodeInteger(value []byte) int64 {
 	switch len(value) {
 	case 2:
 		return int64(int16(binary.BigEndian.Uint16(value)))
@@ -57,7 +57,9 @@ func number(value []byte) int64 {
 	return 0
 }
 
-func timeOf(value []byte) time.Time { return time.UnixMicro(number(value) + postgresEpoch).UTC() }
+func timeOf(value []byte) time.Time {
+	return time.UnixMicro(decodeInteger(value) + postgresEpoch).UTC()
+}
 
 func setText(text *string, value []byte) {
 	if *text != string(value) { // skip the allocation if the previous event had the same text, as most do
@@ -74,7 +76,7 @@ func unlessNull[T any](value []byte, decoded *T) *T {
 
 // cutValue splits off a value that begins with its length.
 func cutValue(b []byte) (value, rest []byte) {
-	size := 4 + max(number(b[:4]), 0)
+	size := 4 + max(decodeInteger(b[:4]), 0)
 	return b[4:size], b[size:]
 }
 
@@ -83,10 +85,10 @@ func appendIDs(ids []MessageID, array []byte) []MessageID {
 	if array == nil {
 		return ids
 	}
-	for rest := array[12+8*number(array[:4]):]; len(rest) > 0; {
+	for rest := array[12+8*decodeInteger(array[:4]):]; len(rest) > 0; {
 		var id []byte
 		id, rest = cutValue(rest)
-		ids = append(ids, MessageID(number(id)))
+		ids = append(ids, MessageID(decodeInteger(id)))
 	}
 	return ids
 }
@@ -100,7 +102,7 @@ func appendRanges(ranges [][2]MessageID, multirange []byte) [][2]MessageID {
 		for i, left := 0, one[1:]; len(left) > 0; i++ {
 			var bound []byte
 			bound, left = cutValue(left)
-			bounds[i] = MessageID(number(bound)) - MessageID(i) // the upper bound is exclusive
+			bounds[i] = MessageID(decodeInteger(bound)) - MessageID(i) // the upper bound is exclusive
 		}
 		ranges = append(ranges, bounds)
 	}

@@ -142,7 +142,7 @@ func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
 	if err := g.begin(ctx, tx, s.From); err != nil {
 		return err
 	}
-	if err := cover(s, logRows(ctx, tx), g.add, high); err != nil {
+	if err := digestBlocks(s, logRows(ctx, tx), g.add, high); err != nil {
 		return err
 	}
 	err = g.end(ctx, tx, s.To)
@@ -166,13 +166,13 @@ func unsalted(erased erasures, format1 bool) func(*blockHasher, [][]byte) {
 		return (*blockHasher).addFormat1
 	}
 	return func(b *blockHasher, row [][]byte) {
-		c, _ := erased.contentsOf(Position(number(row[positionColumn])), row) // any fault is left for verification to report
+		c, _ := erased.contentsOf(Position(decodeInteger(row[positionColumn])), row) // any fault is left for verification to report
 		b.add(row, c)
 	}
 }
 
-// cover computes a seal's block digests, reading events from rows and hashing each with add.
-func cover(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), high Position) error {
+// digestBlocks computes a seal's block digests, reading events from rows and hashing each with add.
+func digestBlocks(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), high Position) error {
 	var b blockHasher
 	for to := s.From - 1; to < high; {
 		last := to

@@ -158,11 +158,11 @@ func insertSegment(ctx context.Context, tx pgx.Tx, s *tree.Stored) error {
 
 // digester recomputes the hash chain's block digests, hashing each event with the algorithm that originally sealed it.
 type digester struct {
-	segments tree.Segments
-	erased   erasures
-	event    rowEvent
-	treeFrom Position // events before this position were sealed by earlier releases
-	outside  Position // an event that should be in the Merkle tree, but that no segment covers
+	segments  tree.Segments
+	erased    erasures
+	event     rowEvent
+	treeFrom  Position // events before this position were sealed by earlier releases
+	uncovered Position // an event that should be in the Merkle tree, but that no segment covers
 }
 
 const treeFromSQL = `-- eventstore.treeFrom
@@ -187,7 +187,7 @@ func (d *digester) add(b *blockHasher, position Position, row [][]byte) (fault s
 		return ""
 	}
 	if position >= d.treeFrom {
-		d.outside = position
+		d.uncovered = position
 	}
 	c, fault := d.erased.contentsOf(position, row)
 	b.add(row, c)
@@ -213,7 +213,7 @@ func readEvents(ctx context.Context, tx pgx.Tx, positions []Position, visit func
 	defer rows.Close()
 	for rows.Next() {
 		row := rows.RawValues()
-		if err := visit(Position(number(row[positionColumn])), row); err != nil {
+		if err := visit(Position(decodeInteger(row[positionColumn])), row); err != nil {
 			return err
 		}
 	}

@@ -16,10 +16,10 @@ type LogSize struct {
 }
 
 // The growth rate is estimated from the newest partitions that together cover a day. There is no estimate for a log
-// younger than leastGrowth.
+// younger than minGrowth.
 const (
-	day         = 24 * time.Hour
-	leastGrowth = time.Hour
+	day       = 24 * time.Hour
+	minGrowth = time.Hour
 )
 
 const logSizeSQL = `-- eventstore.logSize
@@ -73,7 +73,7 @@ func (s *Store) Size(ctx context.Context) (size LogSize, err error) {
 	if err != nil {
 		return size, fmt.Errorf("read the size of the log: %w", FromPg(err))
 	}
-	if covered >= leastGrowth {
+	if covered >= minGrowth {
 		size.PerDay = int64(float64(recent) * float64(day) / float64(covered))
 	}
 	return size, nil

@@ -169,7 +169,7 @@ func resumeOf(detail string) *StreamPosition {
 func unavailable(err error) *Error {
 	return &Error{
 		Code:       DatabaseUnavailable,
-		Message:    cmp.Or(exhausted(err), "The database cannot be reached or cannot serve now; try again."),
+		Message:    cmp.Or(exhaustedResource(err), "The database cannot be reached or cannot serve now; try again."),
 		Index:      -1,
 		RetryAfter: retryUnavailable,
 		Uncertain:  mayHaveCommitted(err),
@@ -177,9 +177,9 @@ func unavailable(err error) *Error {
 	}
 }
 
-// exhausted describes which resource the server has run out of, or returns "". It matches only a setting's name in the
+// exhaustedResource describes which resource the server has run out of, or returns "". It matches only a setting's name in the
 // error's hint, because the rest of the hint may be localized.
-func exhausted(err error) string {
+func exhaustedResource(err error) string {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	switch {
 	case !ok || !strings.HasPrefix(pg.Code, "53"): // insufficient resources

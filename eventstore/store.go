@@ -38,7 +38,7 @@ type Store struct {
 
 	durable, replicated atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
 	pruned              atomic.Int64 // where the log began at the last pruneHistory
-	witness             atomic.Pointer[witness]
+	restoreMarker       atomic.Pointer[restoreMarker]
 	signed              atomic.Pointer[evidence.Checkpoint] // the last checkpoint that was signed
 }
 

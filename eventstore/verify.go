@@ -159,7 +159,7 @@ func (p *chainCheck) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err er
 		seal.Position = event
 		if bad != nil {
 			p.fault(ChainFault{Kind: FaultSeal, From: event, To: event, Seal: event, Detail: "the seal cannot be read: " + bad.Error()})
-		} else if p.fits(&seal, last) {
+		} else if p.checkContinues(&seal, last) {
 			last = sealPoint(seal)
 			seals = append(seals, seal)
 		}
@@ -169,9 +169,9 @@ func (p *chainCheck) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err er
 	return seals, err
 }
 
-// fits checks that a seal continues the hash chain from the previous one, and reports whether it can be used to verify
+// checkContinues checks that a seal continues the hash chain from the previous one, and reports whether it can be used to verify
 // its events. It still can after a gap in the chain.
-func (p *chainCheck) fits(s *Seal, last ChainPoint) bool {
+func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
 	fault := ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: s.Position}
 	switch {
 	case s.To <= p.Begin.To && p.Begin.Seal == 0:

@@ -80,7 +80,7 @@ func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Posi
 // intact reports whether a message listed in an erasure is either erased, or still matches the digests that the erasure
 // recorded.
 func (c *OfflineChain) intact(row [][]byte) bool {
-	kept, fault := c.erased.contentsOf(Position(number(row[positionColumn])), row)
+	kept, fault := c.erased.contentsOf(Position(decodeInteger(row[positionColumn])), row)
 	if fault == "" {
 		return true
 	}
@@ -93,7 +93,7 @@ func (c *OfflineChain) intact(row [][]byte) bool {
 func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Position]Digest) bool {
 	var b blockHasher
 	for _, row := range rows {
-		if leaf, inTree := leaves[Position(number(row[positionColumn]))]; inTree {
+		if leaf, inTree := leaves[Position(decodeInteger(row[positionColumn]))]; inTree {
 			b.addLeaf(row, tlog.Hash(leaf))
 		} else if c.intact(row) {
 			unsalted(c.erased, false)(&b, row)
@@ -119,9 +119,9 @@ func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, gues
 			return false
 		}
 	}
-	s.seal, s.rows, s.erased, s.budget, s.ends = seal, rows, c.erased, searchBudget, nil
+	s.seal, s.rows, s.erased, s.budget, s.splitPoints = seal, rows, c.erased, searchBudget, nil
 	if seal.Algorithm == "" {
-		s.ends = slices.Clone(ends)
+		s.splitPoints = slices.Clone(ends)
 	}
 	first := sort.Search(len(guessed), func(i int) bool { return guessed[i].First >= seal.From })
 	end := sort.Search(len(guessed), func(i int) bool { return guessed[i].First > seal.To })

@@ -11,8 +11,8 @@ import (
 // checkSegments compares the Merkle tree with the events of a range that were just hashed. Anyone who alters events can
 // recompute their block digests, so only this check ties them to a signed checkpoint.
 func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *digester, after, to Position) error {
-	if d.outside > 0 {
-		p.fault(ChainFault{Kind: FaultAdded, From: d.outside, To: d.outside, Found: 1, Detail: "the event is not in the Merkle tree"})
+	if d.uncovered > 0 {
+		p.fault(ChainFault{Kind: FaultAdded, From: d.uncovered, To: d.uncovered, Found: 1, Detail: "the event is not in the Merkle tree"})
 	}
 	var claims []tree.Claim
 	for _, s := range d.segments {

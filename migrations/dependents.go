@@ -15,8 +15,8 @@ import (
 
 var createFunctionPattern = regexp.MustCompile(`(?m)^\s*create function (leat(?:_core)?\.\w+)`)
 
-// pinned is a function that another object depends on.
-type pinned struct {
+// pinnedFunction is a function that another object depends on.
+type pinnedFunction struct {
 	OID    uint32
 	Name   string // schema-qualified name
 	Rename string // SQL that renames the function, to free its name for the new definition
@@ -31,7 +31,7 @@ where format('%s.%s', p.pronamespace::regnamespace, p.proname) = any ($1) and p.
 
 // setAside renames the functions that cannot be dropped because other objects depend on them, so that the SQL files can
 // create new ones under the same names.
-func setAside(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]pinned, error) {
+func setAside(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]pinnedFunction, error) {
 	var names []string
 	for _, f := range files {
 		for _, match := range createFunctionPattern.FindAllStringSubmatch(f.text, -1) {
@@ -42,7 +42,7 @@ func setAside(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) 
 	if err != nil {
 		return nil, err
 	}
-	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[pinned])
+	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[pinnedFunction])
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ left join pg_proc n on format('%s.%s', n.pronamespace::regnamespace, n.proname) 
     and n.pronargdefaults >= o.pronargdefaults
 where o.oid = $1`
 
-func reattach(ctx context.Context, tx pgx.Tx, all []pinned) error {
+func reattach(ctx context.Context, tx pgx.Tx, all []pinnedFunction) error {
 	for _, p := range all {
 		var script string
 		err := tx.QueryRow(ctx, reattachSQL, p.OID, p.Name).Scan(&script)

@@ -132,7 +132,7 @@ func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 	}
 	for _, f := range want.functions {
 		if _, err := tx.Exec(ctx, f.text); err != nil {
-			return fmt.Errorf("%s: %w", place(f, err), err)
+			return fmt.Errorf("%s: %w", errorLocation(f, err), err)
 		}
 	}
 	if err := reattach(ctx, tx, aside); err != nil {
@@ -201,8 +201,8 @@ func restoreGrants(ctx context.Context, tx pgx.Tx, before []function) error {
 	return nil
 }
 
-// place returns where in a file the server found an error: "name:line".
-func place(f sqlFile, err error) string {
+// errorLocation returns where in a file the server found an error: "name:line".
+func errorLocation(f sqlFile, err error) string {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok || pg.Position == 0 {
 		return f.name

@@ -93,12 +93,12 @@ func withRights(ctx context.Context, pool *pgxpool.Pool, res Result) (Result, er
 		return res, nil // privileges cannot be checked until the schema is migrated
 	}
 	rights, err := readRights(ctx, pool)
-	res.Missing, res.Rights = rights.missing, rights.wrong
+	res.Missing, res.Rights = rights.missing, rights.needsRepair
 	return res, err
 }
 
-func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs.FS) (want target, have found, res Result, err error) {
-	if want, err = wanted(numbered, functions); err != nil {
+func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs.FS) (want target, have databaseState, res Result, err error) {
+	if want, err = readTarget(numbered, functions); err != nil {
 		return want, have, res, err
 	}
 	if err := checkServer(ctx, pool); err != nil {

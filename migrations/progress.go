@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// progressEvery is how often a step that is still running is logged.
-const progressEvery = 2 * time.Second
+// progressInterval is how often a step that is still running is logged.
+const progressInterval = 2 * time.Second
 
 // step runs a part of the upgrade, and logs its progress if it takes long.
 func (u *upgrade) step(ctx context.Context, name string, do func() error) error {
@@ -21,7 +21,7 @@ func (u *upgrade) step(ctx context.Context, name string, do func() error) error 
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(progressEvery):
+			case <-time.After(progressInterval):
 				u.logger.With(u.indexProgress(ctx)...).Info("upgrade in progress", "step", name, "elapsed", time.Since(began).Round(time.Second))
 			}
 		}

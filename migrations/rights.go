@@ -39,8 +39,8 @@ func moveRights(ctx context.Context, tx pgx.Tx, from, to string) error {
 
 // rights describes the roles of Leat on this server.
 type rights struct {
-	missing []string // roles that do not exist
-	wrong   bool     // a role or privilege is missing, and this session can fix that
+	missing     []string // roles that do not exist
+	needsRepair bool     // a role or privilege is missing, and this session can fix that
 }
 
 // rightsStateSQL checks whether Leat's roles exist and have their privileges. These are lost in a restore with --no-acl
@@ -58,7 +58,7 @@ func readRights(ctx context.Context, db querier) (r rights, err error) {
 	if err != nil {
 		return r, err
 	}
-	if err := db.QueryRow(ctx, rightsStateSQL, roleNames(prefix)).Scan(&r.missing, &r.wrong); err != nil {
+	if err := db.QueryRow(ctx, rightsStateSQL, roleNames(prefix)).Scan(&r.missing, &r.needsRepair); err != nil {
 		return r, fmt.Errorf("look at the roles of Leat: %w", err)
 	}
 	return r, nil
@@ -68,7 +68,7 @@ func readRights(ctx context.Context, db querier) (r rights, err error) {
 // not exist, because this session may not create roles.
 func repairRights(ctx context.Context, pool *pgxpool.Pool) (missing []string, err error) {
 	now, err := readRights(ctx, pool)
-	if err != nil || !now.wrong {
+	if err != nil || !now.needsRepair {
 		return now.missing, err
 	}
 	tx, err := lockTx(ctx, pool)

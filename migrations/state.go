@@ -65,21 +65,21 @@ type state struct {
 	digest  string // of the functions; "" if there are none yet
 }
 
-// found is the state of a database.
-type found struct {
+// databaseState is the state of a database.
+type databaseState struct {
 	state
 	checksums map[int64]string // checksums of the applied migrations
 	format    *format          // set by identify for a release that recorded no checksums
 }
 
 // inUse reports whether a broker may have written to the database, which it cannot without functions.
-func (f found) inUse() bool { return f.digest != "" }
+func (f databaseState) inUse() bool { return f.digest != "" }
 
 // locksTables reports whether an upgrade has to keep other sessions out.
-func (f found) locksTables(pending []migration) bool { return f.inUse() && len(pending) > 0 }
+func (f databaseState) locksTables(pending []migration) bool { return f.inUse() && len(pending) > 0 }
 
 // identify reads the state of a database, and refuses one that this binary cannot upgrade.
-func identify(ctx context.Context, db querier, want *target) (found, error) {
+func identify(ctx context.Context, db querier, want *target) (databaseState, error) {
 	have, err := readState(ctx, db)
 	if err != nil {
 		return have, err
@@ -112,7 +112,7 @@ select coalesce((select max(version_id) from leat.schema_versions), 0),
 )
 
 // readState reads the state of a database, which may be empty.
-func readState(ctx context.Context, db querier) (s found, err error) {
+func readState(ctx context.Context, db querier) (s databaseState, err error) {
 	var bootstrapped bool
 	if err := db.QueryRow(ctx, bootstrappedSQL).Scan(&bootstrapped); err != nil {
 		return s, fmt.Errorf("look for schema leat: %w", err)
@@ -161,9 +161,9 @@ type sqlFile struct {
 	text string
 }
 
-// wanted reads the migration and function files, and returns the database state that this binary needs. The digest of
+// readTarget reads the migration and function files, and returns the database state that this binary needs. The digest of
 // the functions includes the schema version, so every migration recreates them, including any that it dropped.
-func wanted(numbered fs.FS, folders []fs.FS) (t target, err error) {
+func readTarget(numbered fs.FS, folders []fs.FS) (t target, err error) {
 	paths, err := fs.Glob(numbered, "*.sql")
 	if err != nil {
 		return t, err

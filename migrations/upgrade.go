@@ -24,7 +24,7 @@ type upgrade struct {
 
 	// The current transaction, and the state that it found under the migration lock.
 	tx   pgx.Tx
-	have found
+	have databaseState
 }
 
 // run changes tables and functions in one transaction. Only new enum values are committed before
@@ -33,7 +33,7 @@ type upgrade struct {
 func (u *upgrade) run(ctx context.Context) error {
 	for _, phase := range []func(context.Context) error{u.addEnumValues, u.change} {
 		before := *u.result
-		if err := u.locked(ctx, phase); err != nil {
+		if err := u.runLocked(ctx, phase); err != nil {
 			*u.result = before
 			return u.adviseOnLocks(ctx, err)
 		}
@@ -77,8 +77,8 @@ exception when invalid_parameter_value then
 end
 $$`
 
-// locked runs a phase in a transaction, unless another broker has finished the upgrade meanwhile.
-func (u *upgrade) locked(ctx context.Context, phase func(context.Context) error) error {
+// runLocked runs a phase in a transaction, unless another broker has finished the upgrade meanwhile.
+func (u *upgrade) runLocked(ctx context.Context, phase func(context.Context) error) error {
 	err := u.step(ctx, "wait for the migration lock", func() (err error) {
 		u.tx, err = lockTx(ctx, u.pool)
 		return err

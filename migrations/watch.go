@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// watchEvery is how often a broker checks whether a newer release has upgraded its database.
-const watchEvery = time.Second
+// watchInterval is how often a broker checks whether a newer release has upgraded its database.
+const watchInterval = time.Second
 
 const versionSQL = `-- migrations.version
 select max(version_id) from leat.schema_versions`
@@ -16,7 +16,7 @@ select max(version_id) from leat.schema_versions`
 // Watch blocks until a newer release has upgraded the database, and returns a *NewerError. The
 // caller must then stop using the database. Watch returns nil when ctx ends.
 func Watch(ctx context.Context, pool *pgxpool.Pool) error {
-	want, err := wanted(files, nil)
+	want, err := readTarget(files, nil)
 	if err != nil {
 		return err
 	}
@@ -24,7 +24,7 @@ func Watch(ctx context.Context, pool *pgxpool.Pool) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(watchEvery):
+		case <-time.After(watchInterval):
 		}
 		// Errors are ignored here, because the readiness check reports a database outage.
 		var version int64

@@ -10,8 +10,8 @@ import (
 	"leat/eventstore"
 )
 
-// recountEvery is how often all queues are recounted. This catches SQL callers whose snapshot predates a queue's limit.
-const recountEvery = 24 * time.Hour
+// recountInterval is how often all queues are recounted. This catches SQL callers whose snapshot predates a queue's limit.
+const recountInterval = 24 * time.Hour
 
 // sizeChecks remembers which queues need no recount. A size goes wrong only through a transaction that is
 // open while its queue gets a limit. So a queue is recounted until those transactions have ended.
@@ -61,7 +61,7 @@ func (v *Views) MendSizes(ctx context.Context) error {
 		settled, drawn eventstore.Position
 		after          = &c.done
 	)
-	if time.Since(c.all) > recountEvery {
+	if time.Since(c.all) > recountInterval {
 		after = nil
 	}
 	err := pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {

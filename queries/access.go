@@ -57,7 +57,7 @@ func (q *Queries) User(ctx context.Context, name string) (User, error) {
 	if err != nil {
 		return User{}, wrap(err, "look at user %s", name)
 	}
-	user, err := one(rows, pgx.RowToStructByPos[User], none)
+	user, err := optionalRow(rows, pgx.RowToStructByPos[User], none)
 	return user, wrap(err, "look at user %s", name)
 }
 
@@ -97,7 +97,7 @@ func (q *Queries) Tokens(ctx context.Context, user string) ([]Token, error) {
 	if err := checkText("user", user); err != nil {
 		return nil, err
 	}
-	tokens, err := collect(ctx, q.pool, pgx.RowToStructByPos[Token], tokensSQL, optional(user))
+	tokens, err := collect(ctx, q.pool, pgx.RowToStructByPos[Token], tokensSQL, nullIfEmpty(user))
 	return tokens, wrap(err, "list tokens")
 }
 

@@ -40,7 +40,7 @@ func fromWire(w *wire.Event) *Event {
 		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: r[0], Last: r[1]})
 	}
 	if published {
-		e.MessageIDs, e.Payload, e.ContentType = nil, append([]byte{}, w.Bytes()...), optional(w.ContentType)
+		e.MessageIDs, e.Payload, e.ContentType = nil, append([]byte{}, w.Bytes()...), nullIfEmpty(w.ContentType)
 		if string(e.Headers) == "{}" {
 			e.Headers = nil
 		}
@@ -128,14 +128,14 @@ func arrivalsOf(e *Event, d *arrivalData) (list []beginning) {
 	return list
 }
 
-// place fills in the state of a message's channel. It returns false if the message's history is incomplete.
-func (a *archivedLog) place(ctx context.Context, b *beginning) (whole bool, err error) {
+// fillChannelState fills in the state of a message's channel. It returns false if the message's history is incomplete.
+func (a *archivedLog) fillChannelState(ctx context.Context, b *beginning) (whole bool, err error) {
 	if forgotten, err := a.archive.Forgotten(b.ID); forgotten || err != nil {
 		return false, err
 	}
 	b.archived = b.Position <= a.end
 	if a.rest != nil {
-		if known, err := a.rest.place(ctx, b); known || err != nil {
+		if known, err := a.rest.fillChannelState(ctx, b); known || err != nil {
 			return known, err
 		}
 	}
@@ -178,7 +178,7 @@ func (a *archivedLog) beginning(ctx context.Context, id eventstore.MessageID) (*
 		}
 		b.Cause = arrivalDataOf(routed).Cause
 	}
-	if whole, err := a.place(ctx, b); !whole {
+	if whole, err := a.fillChannelState(ctx, b); !whole {
 		return nil, err
 	}
 	return b, nil
@@ -290,7 +290,7 @@ func (a *archivedLog) content(ctx context.Context, b *beginning, m *Message) (ti
 	if err != nil || own == nil {
 		return time.Time{}, cmp.Or(err, a.notFound(ctx, b.ID))
 	}
-	m.Headers, m.CausedBy = joined(origin.Headers, own.Headers), arrivalDataOf(origin).CausedBy
+	m.Headers, m.CausedBy = mergeObjects(origin.Headers, own.Headers), arrivalDataOf(origin).CausedBy
 	return a.now(ctx)
 }
 

@@ -17,15 +17,15 @@ func (a *archivedLog) familyEvents(ctx context.Context, list []beginning, limit 
 	all, err := a.histories(ctx, list, 0, limit)
 	for n, events := range all {
 		for i := range events {
-			rows = append(rows, familyEvent{Event: brief(&events[i]), n: n + 1, now: now})
+			rows = append(rows, familyEvent{Event: lineageFields(&events[i]), n: n + 1, now: now})
 		}
 	}
 	return rows, err
 }
 
-// brief returns a copy of an archived event with only the fields that a lineage needs, as familyEventsSQL does for the
+// lineageFields returns a copy of an archived event with only the fields that a lineage needs, as familyEventsSQL does for the
 // live log.
-func brief(e *Event) Event {
+func lineageFields(e *Event) Event {
 	b := eventstore.Event{
 		Position: e.Position, At: e.At, Kind: e.Kind, Delivery: e.Delivery, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Priority: e.Priority, Actor: e.Actor,
 	}
@@ -33,8 +33,8 @@ func brief(e *Event) Event {
 		b.Headers = e.Headers
 	}
 	if e.Kind == eventstore.MessageRouted {
-		b.Data = without(e.Data, "to")
-	} else if b.Data = without(e.Data, "keys", "parents", "payloads", "headers", "bytes"); string(b.Data) == "{}" {
+		b.Data = withoutMembers(e.Data, "to")
+	} else if b.Data = withoutMembers(e.Data, "keys", "parents", "payloads", "headers", "bytes"); string(b.Data) == "{}" {
 		b.Data = nil
 	}
 	return Event{Event: b}
@@ -54,7 +54,7 @@ func (a *archivedLog) copies(
 			if b.ID <= after || slices.Contains(known, b.ID) {
 				continue
 			}
-			whole, err := a.place(ctx, &b)
+			whole, err := a.fillChannelState(ctx, &b)
 			if whole {
 				found = append(found, b)
 			}

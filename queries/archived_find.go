@@ -22,14 +22,14 @@ func (a *archivedLog) channelNames(ctx context.Context) (channels []ChannelName,
 	return channels, err
 }
 
-func (a *archivedLog) findRange(ctx context.Context, f *EventsFilter) (all reach, err error) {
+func (a *archivedLog) findRange(ctx context.Context, f *EventsFilter) (all positionRange, err error) {
 	if f.From > a.end+1 {
 		return all, eventstore.NewError(eventstore.PositionAhead, "The archive has not reached this position: its last position is %d.", a.end)
 	}
 	if f.beginsBefore(a.archive.First, 0) {
 		return all, a.checkRetained(ctx, 0)
 	}
-	if all = (reach{max(f.From, a.archive.First), a.end}); f.To > 0 {
+	if all = (positionRange{max(f.From, a.archive.First), a.end}); f.To > 0 {
 		all.high = min(all.high, f.To)
 	}
 	if !f.Since.IsZero() {
@@ -39,12 +39,12 @@ func (a *archivedLog) findRange(ctx context.Context, f *EventsFilter) (all reach
 	}
 	if !f.Until.IsZero() {
 		end, err := a.archive.FirstSince(f.Until.Add(eventstore.ClockSlack), all.low, all.high)
-		return reach{all.low, end - 1}, err
+		return positionRange{all.low, end - 1}, err
 	}
 	return all, nil
 }
 
-func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all reach, limit int) (hits []hit, low eventstore.Position, err error) {
+func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []hit, low eventstore.Position, err error) {
 	m, err := a.matcher(ctx, f)
 	if err != nil {
 		return nil, 0, err
@@ -101,7 +101,7 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 			if origin == nil {
 				continue
 			}
-			if headers = joined(origin.Headers, e.Headers); m.channels == nil || slices.Contains(m.channels, origin.Channel) {
+			if headers = mergeObjects(origin.Headers, e.Headers); m.channels == nil || slices.Contains(m.channels, origin.Channel) {
 				dedupID = arrivalDataOf(origin).DedupID
 			}
 		}
@@ -110,9 +110,9 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 		}
 		h := hit{at: e.Position, id: b.ID}
 		if len(m.words) > 0 {
-			h.about = about(&b, dedupID, headers)
+			h.metadata = searchableMetadata(&b, dedupID, headers)
 		}
-		if m.words.in(h.about, origin.Payload) && !m.repeats(h) {
+		if m.words.in(h.metadata, origin.Payload) && !m.repeats(h) {
 			hits = append(hits, h)
 		}
 	}
@@ -127,8 +127,8 @@ func compareHits(a, b hit) int {
 	return int(a.id - b.id)
 }
 
-// about is the Go equivalent of aboutSQL: it builds the searchable metadata of a message.
-func about(b *beginning, dedupID *string, headers []byte) []byte {
+// searchableMetadata is the Go equivalent of aboutSQL: it builds the searchable metadata of a message.
+func searchableMetadata(b *beginning, dedupID *string, headers []byte) []byte {
 	lines := []string{b.ID.String(), b.Channel, b.RoutingKey}
 	if dedupID != nil {
 		lines = append(lines, *dedupID)

@@ -121,9 +121,9 @@ select coalesce(least(
     (select max(c.position) from leat.checkpoints c),
     (select coalesce((leat_core.snapshot_before(null)).known_from, b.event) from leat.log_begin b where not exists (select from leat.log_gaps))), 0)`
 
-// reaches refuses a moment at which queues held messages that have left the log. With a
+// checkHistoryReaches refuses a moment at which queues held messages that have left the log. With a
 // channel it checks only that queue.
-func (q *Queries) reaches(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
+func (q *Queries) checkHistoryReaches(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
 	var (
 		all   bool
 		first eventstore.Position
@@ -186,16 +186,16 @@ where c.name = $2
   and (c.deleted_at is null or c.id = any ((select leat_core.channels_at($1))::integer[]))`
 
 // channelAt returns the channel that had the name at the moment.
-func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (found, error) {
+func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channelRef, error) {
 	missing := eventstore.NewError(eventstore.ChannelNotFound, "There was no channel %.300q at position %d.", name, m.Position)
 	if checkText("channel", name) != nil {
-		return found{}, missing
+		return channelRef{}, missing
 	}
 	rows, err := q.pool.Query(ctx, channelAtSQL, m.Position, name)
 	if err != nil {
-		return found{}, err
+		return channelRef{}, err
 	}
-	return one(rows, pgx.RowToStructByPos[found], missing)
+	return optionalRow(rows, pgx.RowToStructByPos[channelRef], missing)
 }
 
 // queueAt returns the queue that had the name at the moment.
@@ -261,14 +261,14 @@ order by c.name`
 // ChannelsAsOf lists the queues and exchanges that existed at the moment, by name, with the
 // numbers of their messages.
 func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, error) {
-	err := q.reaches(ctx, m, nil)
+	err := q.checkHistoryReaches(ctx, m, nil)
 	if err == nil {
 		err = q.hasSettings(ctx, m, nil)
 	}
 	if err != nil {
 		return nil, wrap(err, "list channels as of %d", m.Position)
 	}
-	channels, err := past(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, nil, m.At)
+	channels, err := queryAsOf(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, nil, m.At)
 	return channels, wrap(err, "list channels as of %d", m.Position)
 }
 
@@ -279,7 +279,7 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 		err = invalid("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
 	}
 	if err == nil {
-		err = q.reaches(ctx, m, &found.ID)
+		err = q.checkHistoryReaches(ctx, m, &found.ID)
 	}
 	if err == nil {
 		err = q.hasSettings(ctx, m, &found.ID)
@@ -287,7 +287,7 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 	if err != nil {
 		return c, wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
-	channels, err := past(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, found.ID, m.At)
+	channels, err := queryAsOf(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, found.ID, m.At)
 	if err != nil {
 		return c, wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
@@ -336,7 +336,7 @@ join opened o using (channel_id, routing_key)
 join leat.channels c on c.id = r.channel_id
 order by r.channel_id, r.routing_key`
 
-func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark, limit int) ([]Circuit, error) {
+func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after keysetCursor, limit int) ([]Circuit, error) {
 	var channel *eventstore.ChannelID
 	if f.Channel != "" {
 		found, err := q.channelAt(ctx, f.Channel, *f.AsOf)
@@ -345,10 +345,10 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark
 		}
 		channel = &found.ID
 	}
-	if err := q.reaches(ctx, *f.AsOf, channel); err != nil {
+	if err := q.checkHistoryReaches(ctx, *f.AsOf, channel); err != nil {
 		return nil, err
 	}
-	return past(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, optional(f.State),
+	return queryAsOf(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, nullIfEmpty(f.State),
 		after.number, after.text, limit+1)
 }
 
@@ -357,8 +357,8 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark
 const timeoutSQL = `-- queries.timeout
 select set_config('statement_timeout', $1, true), set_config('jit', 'off', true), (select true from only leat.events limit 1)`
 
-// past runs a point-in-time query and collects its rows.
-func past[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
+// queryAsOf runs a point-in-time query and collects its rows.
+func queryAsOf[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
 	err = q.readPast(ctx, m, func(tx pgx.Tx) (err error) {
 		list, err = collect(ctx, tx, scan, sql, args...)
 		return err
@@ -370,8 +370,8 @@ func past[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T
 // while an old log's snapshots are still being backfilled.
 func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) error) error {
 	select {
-	case q.folding <- struct{}{}:
-		defer func() { <-q.folding }()
+	case q.asOfSemaphore <- struct{}{}:
+		defer func() { <-q.asOfSemaphore }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}

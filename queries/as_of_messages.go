@@ -35,11 +35,11 @@ with page as (
 // all pages is proportional to the queue's length.
 func (q *Queries) messagesAsOf(
 	ctx context.Context, queue string, f MessagesFilter, after cursor, limit int, state *int16,
-) (rows []sized[Message], err error) {
+) (rows []countedRow[Message], err error) {
 	m := *f.AsOf
 	channel, err := q.queueAt(ctx, queue, m)
 	if err == nil {
-		err = q.reaches(ctx, m, &channel)
+		err = q.checkHistoryReaches(ctx, m, &channel)
 	}
 	if err != nil {
 		return nil, err

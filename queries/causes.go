@@ -145,6 +145,6 @@ func (q *Queries) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (flo
 		return nil, false, err
 	}
 	flows, err = planned(ctx, q.pool, pgx.RowToStructByPos[ObservedFlow], observedFlowsSQL,
-		optionalTime(f.Since), int32s(f.Channels), optional(f.Channel), MaxLimit+1)
+		optionalTime(f.Since), int32s(f.Channels), nullIfEmpty(f.Channel), MaxLimit+1)
 	return flows[:min(len(flows), MaxLimit)], len(flows) <= MaxLimit, wrap(err, "list the flows between channels")
 }

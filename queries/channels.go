@@ -210,7 +210,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		return page, err
 	}
 	prefix := f.Sort + "."
-	after, err := parseMark(prefix, f.Cursor)
+	after, err := parseKeysetCursor(prefix, f.Cursor)
 	if err != nil {
 		return page, err
 	}
@@ -225,7 +225,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		page.Channels, err = collect(ctx, tx, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
 			err = row.Scan(slices.Concat([]any{&page.Total}, page.Sum.counts(), []any{&c.rank}, c.columns())...)
 			return c, err
-		}, channelsSQL, int32s(f.Channels), optional(f.Search), optional(f.Kind), f.Sort, after.number, after.text, limit)
+		}, channelsSQL, int32s(f.Channels), nullIfEmpty(f.Search), nullIfEmpty(f.Kind), f.Sort, after.number, after.text, limit)
 		return err
 	})
 	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // an empty page has no row to carry the totals, so get them from the first page
@@ -236,7 +236,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 	if f.Limit > 0 && len(page.Channels) > f.Limit {
 		page.Channels = page.Channels[:f.Limit]
 		last := page.Channels[f.Limit-1]
-		page.Next = mark{last.rank, last.Name}.cursor(prefix)
+		page.Next = keysetCursor{last.rank, last.Name}.cursor(prefix)
 	}
 	return page, wrap(err, "list channels")
 }
@@ -253,7 +253,7 @@ func (q *Queries) Channel(ctx context.Context, name string) (ChannelStatus, erro
 		if err != nil {
 			return err
 		}
-		channel, err = one(rows, scanChannel, channelNotFound(name))
+		channel, err = optionalRow(rows, scanChannel, channelNotFound(name))
 		return err
 	})
 	return channel, wrap(err, "look at channel %q", name)
@@ -305,21 +305,21 @@ const (
 	kindStream   = "stream"
 )
 
-// found is the id and the kind of a channel.
-type found struct {
+// channelRef is the id and the kind of a channel.
+type channelRef struct {
 	ID   eventstore.ChannelID
 	Kind string
 }
 
 // findChannel finds a channel by its name. If PostgreSQL cannot store the name, there is no
 // such channel.
-func findChannel(ctx context.Context, tx querier, name string) (found, error) {
+func findChannel(ctx context.Context, tx querier, name string) (channelRef, error) {
 	if checkText("channel", name) != nil {
-		return found{}, channelNotFound(name)
+		return channelRef{}, channelNotFound(name)
 	}
 	rows, err := tx.Query(ctx, channelIDSQL, name)
 	if err != nil {
-		return found{}, err
+		return channelRef{}, err
 	}
-	return one(rows, pgx.RowToStructByPos[found], channelNotFound(name))
+	return optionalRow(rows, pgx.RowToStructByPos[channelRef], channelNotFound(name))
 }

@@ -13,10 +13,10 @@ import (
 // How much of the log a LogReader reads by one statement. This bounds its memory, and the
 // number of round trips.
 const (
-	chunkFirst  = 64 // row limit of the first statement, when the size of the events is not known yet
-	chunkEvents = 4096
-	chunkWeight = 1 << 20  // bytes of payloads and lists that a statement should read
-	chunkMost   = 16 << 20 // bytes after which a statement is aborted
+	firstChunkRows = 64 // row limit of the first statement, when the size of the events is not known yet
+	chunkEvents    = 4096
+	chunkWeight    = 1 << 20  // bytes of payloads and lists that a statement should read
+	maxChunkBytes  = 16 << 20 // bytes after which a statement is aborted
 )
 
 const eventsSQL = `-- queries.Events
@@ -89,7 +89,7 @@ left join leat.channels c on c.id = e.channel_id`
 type chunk struct {
 	events, weight int
 	last           eventstore.Position
-	cut            bool // the statement was ended early
+	truncated      bool // the statement was ended early
 }
 
 // next returns the row limit for the next statement, given the limit of this one.
@@ -119,10 +119,10 @@ func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c 
 	// of rows.
 	args := []any{
 		pgx.QueryExecModeCacheDescribe, r.window.low, r.window.high, optionalTime(f.Since), optionalTime(f.Until),
-		int32s(r.channels), kindNames(f.Kinds), optional(f.Actor), f.RoutingKey, limit, !f.WithoutPayload,
+		int32s(r.channels), kindNames(f.Kinds), nullIfEmpty(f.Actor), f.RoutingKey, limit, !f.WithoutPayload,
 	}
 	if !f.onlyBatches() {
-		args = append(args, optional(f.DedupID), r.likely)
+		args = append(args, nullIfEmpty(f.DedupID), r.candidates)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -141,8 +141,8 @@ func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c 
 		c.events++
 		c.weight += e.weight()
 		c.last = e.Position
-		if c.weight >= r.most && c.events < limit {
-			c.cut = true
+		if c.weight >= r.maxBytes && c.events < limit {
+			c.truncated = true
 			cancel()
 			return c, nil
 		}
@@ -155,8 +155,8 @@ type eventRow struct {
 	position, channelID                      int64
 	at, dueAt, expiresAt                     pgtype.Timestamptz
 	delivery, offset, priority               pgtype.Int8
-	kind, key, payload, contentType, headers borrowed
-	actor, data, channel                     borrowed
+	kind, key, payload, contentType, headers borrowedBytes
+	actor, data, channel                     borrowedBytes
 	messageIDs, ranges, originIDs            idList
 
 	result       Event
@@ -167,11 +167,11 @@ type eventRow struct {
 	kinds        map[string]eventstore.Kind
 }
 
-// borrowed has bytes of the connection's buffer. They are valid until the next row.
-type borrowed []byte
+// borrowedBytes has bytes of the connection's buffer. They are valid until the next row.
+type borrowedBytes []byte
 
 // ScanBytes keeps the bytes without copying them.
-func (b *borrowed) ScanBytes(v []byte) error {
+func (b *borrowedBytes) ScanBytes(v []byte) error {
 	*b = v
 	return nil
 }
@@ -214,9 +214,9 @@ func (r *eventRow) event() *Event {
 			Position: eventstore.Position(r.position), At: r.at.Time, Kind: r.kindOf(), ChannelID: eventstore.ChannelID(r.channelID),
 			Payload: r.payload, Headers: []byte(r.headers), Data: []byte(r.data),
 			MessageIDs: r.messageIDs, OriginIDs: r.originIDs,
-			Actor: same(e.Actor, r.actor),
+			Actor: reuseString(e.Actor, r.actor),
 		},
-		Channel: same(e.Channel, r.channel),
+		Channel: reuseString(e.Channel, r.channel),
 	}
 	if r.delivery.Valid {
 		r.deliveryOf = eventstore.Position(r.delivery.Int64)
@@ -237,11 +237,11 @@ func (r *eventRow) event() *Event {
 		e.ExpiresAt = &r.expiresAt.Time
 	}
 	if r.key != nil {
-		r.keyOf = same(r.keyOf, r.key)
+		r.keyOf = reuseString(r.keyOf, r.key)
 		e.RoutingKey = &r.keyOf
 	}
 	if r.contentType != nil {
-		r.typed = same(r.typed, r.contentType)
+		r.typed = reuseString(r.typed, r.contentType)
 		e.ContentType = &r.typed
 	}
 	for i := 0; i+1 < len(r.ranges); i += 2 {
@@ -262,8 +262,8 @@ func (r *eventRow) kindOf() eventstore.Kind {
 	return kind
 }
 
-// same converts text to a string. If it equals before, it returns that string to avoid an allocation.
-func same(before string, text []byte) string {
+// reuseString converts text to a string. If it equals before, it returns that string to avoid an allocation.
+func reuseString(before string, text []byte) string {
 	if before == string(text) {
 		return before
 	}

@@ -70,7 +70,7 @@ limit $6`
 // Circuits lists circuits that are not closed, by queue and routing key. The second result
 // is the cursor of the next page, or "" on the last page. It works without the queue views.
 func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circuit, next string, err error) {
-	after, err := parseMark(circuitsPrefix, f.Cursor)
+	after, err := parseKeysetCursor(circuitsPrefix, f.Cursor)
 	if err != nil {
 		return nil, "", err
 	}
@@ -97,7 +97,7 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 	if len(page) > limit {
 		page = page[:limit]
 		last := page[limit-1]
-		next = mark{int64(last.ChannelID), last.RoutingKey}.cursor(circuitsPrefix)
+		next = keysetCursor{int64(last.ChannelID), last.RoutingKey}.cursor(circuitsPrefix)
 	}
 	if f.AsOf == nil {
 		err = q.countDead(ctx, page)
@@ -136,11 +136,11 @@ func (q *Queries) countDead(ctx context.Context, page []Circuit) error {
 	return err
 }
 
-func (q *Queries) circuitsNow(ctx context.Context, f CircuitsFilter, after mark, limit int) ([]Circuit, error) {
-	channel, err := q.linked(ctx, f.Channel)
+func (q *Queries) circuitsNow(ctx context.Context, f CircuitsFilter, after keysetCursor, limit int) ([]Circuit, error) {
+	channel, err := q.filterChannel(ctx, f.Channel)
 	if err != nil {
 		return nil, err
 	}
 	return collect(ctx, q.pool, pgx.RowToStructByPos[Circuit], circuitsSQL,
-		channel, f.RoutingKey, optional(f.State), after.number, after.text, limit+1)
+		channel, f.RoutingKey, nullIfEmpty(f.State), after.number, after.text, limit+1)
 }

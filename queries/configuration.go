@@ -32,13 +32,13 @@ func (d Declared) Catalog() spec.Catalog {
 			c.Exclusive[ch.Name] = true
 		}
 		c.Channels[ch.Name] = spec.ChannelSpec{
-			Kind: unless(ch.Kind, kindQueue), Mode: unless(ch.Mode, "standard"), Type: ch.Type,
+			Kind: omitDefault(ch.Kind, kindQueue), Mode: omitDefault(ch.Mode, "standard"), Type: ch.Type,
 			Policy: ch.Policy().Patch().Without(c.Defaults[ch.Kind+ch.Mode]), AMQP: amqpSpec(ch.AMQP),
 		}
 	}
 	for _, l := range d.Links {
 		s := spec.LinkSpec{Source: l.Source, Target: l.Target, Match: spec.Match(l.Match), RewriteKey: l.RewriteKey}
-		s.Match.Type, s.Match.Mode = unless(s.Match.Type, spec.DefaultMatch(c.Channels[l.Source].Type)), unless(s.Match.Mode, "all")
+		s.Match.Type, s.Match.Mode = omitDefault(s.Match.Type, spec.DefaultMatch(c.Channels[l.Source].Type)), omitDefault(s.Match.Mode, "all")
 		if !l.Enabled {
 			s.Enabled = &l.Enabled
 		}
@@ -56,8 +56,8 @@ func (d Declared) Catalog() spec.Catalog {
 	return c
 }
 
-// unless returns the zero value in place of the default.
-func unless[T comparable](value, byDefault T) (zero T) {
+// omitDefault returns the zero value in place of the default.
+func omitDefault[T comparable](value, byDefault T) (zero T) {
 	if value == byDefault {
 		return zero
 	}
@@ -92,7 +92,7 @@ func amqpSpec(stored json.RawMessage) (a *spec.AMQPSpec) {
 
 func relaySpec(r DeclaredRelay) (string, spec.RelaySpec) {
 	s := spec.RelaySpec{
-		Table: r.Table, Schema: r.Schema, Channel: r.Channel, Key: r.Key, Delete: r.Remove, Every: spec.Duration(unless(r.Every, time.Second)),
+		Table: r.Table, Schema: r.Schema, Channel: r.Channel, Key: r.Key, Delete: r.Remove, Every: spec.Duration(omitDefault(r.Every, time.Second)),
 	}
 	if topic, ok := strings.CutPrefix(r.Table, spec.WatermillPrefix); ok {
 		s.Topic, s.Table = topic, ""
@@ -106,12 +106,12 @@ func mirrorSpec(m Mirror) (string, spec.MirrorSpec) {
 
 func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 	s := spec.ScheduleSpec{
-		Cron: r.Cron, Zone: unless(r.Zone, "UTC"), Channel: r.Channel, RoutingKey: r.RoutingKey, Priority: r.Priority, TTL: spec.Duration(r.TTL),
+		Cron: r.Cron, Zone: omitDefault(r.Zone, "UTC"), Channel: r.Channel, RoutingKey: r.RoutingKey, Priority: r.Priority, TTL: spec.Duration(r.TTL),
 	}
 	if wire.NewContent(r.Payload, r.ContentType, nil).Payload != nil {
-		s.Payload, s.ContentType = r.Payload, unless(r.ContentType, spec.ContentJSON)
+		s.Payload, s.ContentType = r.Payload, omitDefault(r.ContentType, spec.ContentJSON)
 	} else {
-		s.PayloadBase64, s.ContentType = r.Payload, unless(r.ContentType, spec.ContentBytes)
+		s.PayloadBase64, s.ContentType = r.Payload, omitDefault(r.ContentType, spec.ContentBytes)
 	}
 	if string(r.Headers) != "{}" {
 		s.Headers = r.Headers
@@ -120,7 +120,7 @@ func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 }
 
 func userSpec(u User) (string, spec.UserSettings) {
-	s := spec.UserSettings{Role: unless(u.Role, "application"), Claims: u.Claims}
+	s := spec.UserSettings{Role: omitDefault(u.Role, "application"), Claims: u.Claims}
 	for _, p := range u.Permissions {
 		s.Permissions = append(s.Permissions, spec.Permission(p))
 	}

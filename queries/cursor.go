@@ -42,29 +42,29 @@ func parseCursorOf(prefix, s string) (cursor, error) {
 	return 0, invalid("cursor", "must be the nextCursor of an earlier page")
 }
 
-// mark is a keyset pagination cursor: the number and text by which a page's last row is sorted.
-type mark struct {
+// keysetCursor is a keyset pagination cursor: the number and text by which a page's last row is sorted.
+type keysetCursor struct {
 	number int64
 	text   string
 }
 
 // cursor encodes m as an opaque pagination cursor. The prefix identifies the sort order.
-func (m mark) cursor(prefix string) string {
+func (m keysetCursor) cursor(prefix string) string {
 	return base64.RawURLEncoding.EncodeToString([]byte(prefix + strconv.FormatInt(m.number, 10) + "." + m.text))
 }
 
-// parseMark decodes a pagination cursor into the sort key of the previous page's last row. An empty cursor selects the
+// parseKeysetCursor decodes a pagination cursor into the sort key of the previous page's last row. An empty cursor selects the
 // first page.
-func parseMark(prefix, s string) (mark, error) {
+func parseKeysetCursor(prefix, s string) (keysetCursor, error) {
 	if s == "" {
-		return mark{number: math.MinInt64}, nil
+		return keysetCursor{number: math.MinInt64}, nil
 	}
 	if text, err := base64.RawURLEncoding.DecodeString(s); err == nil {
 		digits, rest, _ := strings.Cut(strings.TrimPrefix(string(text), prefix), ".")
 		n, err := strconv.ParseInt(digits, 10, 64)
-		if m := (mark{n, rest}); err == nil && m.cursor(prefix) == s && checkText("cursor", rest) == nil {
+		if m := (keysetCursor{n, rest}); err == nil && m.cursor(prefix) == s && checkText("cursor", rest) == nil {
 			return m, nil
 		}
 	}
-	return mark{}, invalid("cursor", "must be the nextCursor of an earlier page")
+	return keysetCursor{}, invalid("cursor", "must be the nextCursor of an earlier page")
 }

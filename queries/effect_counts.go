@@ -57,7 +57,7 @@ func (c *EffectCounts) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	c.log, err = newLiveEffectLog(ctx, c.q, reach{begin, h.Seen}, h.Seen)
+	c.log, err = newLiveEffectLog(ctx, c.q, positionRange{begin, h.Seen}, h.Seen)
 	return err
 }
 

@@ -56,8 +56,8 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	if err != nil {
 		return nil, "", err
 	}
-	for weight, first := 0, true; !r.Done() && weight < pageBytes && (first || r.narrowed || !r.window.empty() || r.all.empty()); first = false {
-		r.most = pageBytes - weight
+	for weight, first := 0, true; !r.Done() && weight < pageBytes && (first || r.narrowed || !r.window.empty() || r.remaining.empty()); first = false {
+		r.maxBytes = pageBytes - weight
 		err := r.Next(ctx, func(e *Event) {
 			page = append(page, e.clone())
 			weight += e.weight()
@@ -74,7 +74,7 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 		page = page[:limit]
 		next = f.cursorAt(page[limit-1].Position)
 	case !r.Done():
-		next = f.cursorAt(r.passed())
+		next = f.cursorAt(r.lastRead())
 	}
 	return page, next, nil
 }

@@ -23,30 +23,30 @@ const (
 // family is a tree of messages that grows generation by generation.
 type family struct {
 	queries *Queries
-	members map[eventstore.MessageID]*relative
+	members map[eventstore.MessageID]*lineageNode
 	left    int // how many more messages may be added to the tree
 }
 
-// relative is a node of the lineage tree: a message, with links to its copies.
-type relative struct {
+// lineageNode is a node of the lineage tree: a message, with links to its copies.
+type lineageNode struct {
 	Member
 	begun  beginning
 	routed []eventstore.Position // events that made copies of the member
 	last   eventstore.Position   // position of the last event read, which may be beyond Events
-	copies []*relative
+	copies []*lineageNode
 
 	correction eventstore.MessageID // the message that replaces this dead letter, or 0
 
-	folded  Message   // the message's state after the events read so far
-	changed time.Time // when its state changed last
-	trouble trouble
+	folded   Message   // the message's state after the events read so far
+	changed  time.Time // when its state changed last
+	failures failureDetails
 }
 
 // list visits a member and all members below it.
-func (r *relative) list(depth int, visit func(Member)) {
+func (r *lineageNode) list(depth int, visit func(Member)) {
 	r.Depth = depth
 	visit(r.Member)
-	slices.SortFunc(r.copies, func(a, b *relative) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(r.copies, func(a, b *lineageNode) int { return cmp.Compare(a.ID, b.ID) })
 	for _, c := range r.copies {
 		c.list(depth+1, visit)
 	}
@@ -77,10 +77,10 @@ func (f *family) grow(ctx context.Context, first []beginning, after eventstore.M
 	return f.addPauses(ctx)
 }
 
-func (f *family) enter(generation []beginning) []*relative {
-	entered := make([]*relative, len(generation))
+func (f *family) enter(generation []beginning) []*lineageNode {
+	entered := make([]*lineageNode, len(generation))
 	for i, b := range generation {
-		r := &relative{begun: b, Member: Member{
+		r := &lineageNode{begun: b, Member: Member{
 			ID: b.ID, OriginID: b.Origin, ParentID: b.Parent, Cause: b.Cause, Channel: b.Channel, RoutingKey: b.RoutingKey,
 		}}
 		entered[i], f.members[b.ID] = r, r
@@ -144,7 +144,7 @@ func (l liveLog) familyEvents(ctx context.Context, list []beginning, limit int) 
 }
 
 // readEvents loads the event history of the given messages of a lineage.
-func (f *family) readEvents(ctx context.Context, members []*relative) error {
+func (f *family) readEvents(ctx context.Context, members []*lineageNode) error {
 	list := make([]beginning, len(members))
 	for i, r := range members {
 		list[i] = r.begun
@@ -184,7 +184,7 @@ func scanFamilyEvent(row pgx.CollectableRow) (e familyEvent, err error) {
 }
 
 // take builds the message's history from its events, which were read with the given limit.
-func (r *relative) take(events []familyEvent, limit int, known effects) {
+func (r *lineageNode) take(events []familyEvent, limit int, known effects) {
 	now, whole := events[0].now, len(events) < limit
 	for _, e := range events {
 		if e.Kind == eventstore.MessageRouted && !e.cut {
@@ -208,7 +208,7 @@ func (r *relative) take(events []familyEvent, limit int, known effects) {
 			r.changed = e.At
 		}
 		if _, moves := known[e.Kind]; moves {
-			r.trouble.note(&e.Event.Event)
+			r.failures.note(&e.Event.Event)
 		}
 		r.last = e.Position
 		if len(r.Events) < familyEvents {
@@ -278,7 +278,7 @@ func (l liveLog) copies(ctx context.Context, routes []route, known []eventstore.
 
 // copies returns the members' copies that are not yet in the family, up to its size limit. A member gets a cursor if
 // some of its copies may be missing.
-func (f *family) copies(ctx context.Context, of []*relative, after eventstore.MessageID) ([]beginning, error) {
+func (f *family) copies(ctx context.Context, of []*lineageNode, after eventstore.MessageID) ([]beginning, error) {
 	var parents []eventstore.MessageID
 	var routes []route
 	for _, r := range of {

@@ -179,7 +179,7 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	if err := f.check(); err != nil {
 		return found, err
 	}
-	var all reach
+	var all positionRange
 	whole := open && f.indexSearch().keyed()
 	err = q.fromPrimary(ctx, func(q *Queries) error {
 		all, err = q.rangeToSearch(ctx, events, whole)
@@ -253,7 +253,7 @@ func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Ti
 
 // rangeToSearch returns the range of log positions that a filter covers. If the caller gave no start (open is true),
 // manually dropped partitions are not an error: the range starts after them.
-func (q *Queries) rangeToSearch(ctx context.Context, f EventsFilter, open bool) (reach, error) {
+func (q *Queries) rangeToSearch(ctx context.Context, f EventsFilter, open bool) (positionRange, error) {
 	for {
 		all, err := q.source.findRange(ctx, &f)
 		gone, ok := errors.AsType[*eventstore.Error](err)
@@ -271,9 +271,9 @@ func (l liveLog) now(ctx context.Context) (time.Time, error) {
 
 // findRange returns the range of positions to search. It may extend to the very end of the log, because a search need
 // not wait for open transactions.
-func (l liveLog) findRange(ctx context.Context, f *EventsFilter) (reach, error) {
-	all, to, err := l.q.span(ctx, f, 0)
-	return reach{all.low, to}, err
+func (l liveLog) findRange(ctx context.Context, f *EventsFilter) (positionRange, error) {
+	all, to, err := l.q.positionsFor(ctx, f, 0)
+	return positionRange{all.low, to}, err
 }
 
 // check refuses a filter without a condition on the messages themselves.
@@ -294,7 +294,7 @@ func (f *FindFilter) check() error {
 // findIn continues a search, and returns the next step's results.
 func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step Found, err error) {
 	limit := f.Limit - len(before.Messages)
-	hits, low, err := q.source.findHits(ctx, f, reach{before.From, before.Searched - 1}, limit+1)
+	hits, low, err := q.source.findHits(ctx, f, positionRange{before.From, before.Searched - 1}, limit+1)
 	if err != nil {
 		return step, err
 	}
@@ -311,7 +311,7 @@ func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step
 		if err != nil {
 			return step, err
 		}
-		m.Excerpt = wordsOf(f.Text).excerpt(append([][]byte{m.Payload}, bytes.Split(h.about, []byte("\n"))...)...)
+		m.Excerpt = wordsOf(f.Text).excerpt(append([][]byte{m.Payload}, bytes.Split(h.metadata, []byte("\n"))...)...)
 		m.Payload = nil
 		step.Messages = append(step.Messages, m)
 	}
@@ -320,14 +320,14 @@ func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step
 
 // hit is a message that a search has found.
 type hit struct {
-	at    eventstore.Position
-	id    eventstore.MessageID
-	about []byte // searchable text other than the payload, one field per line
-	wrong bool   // a false positive: the payload has the text, but not where required
+	at            eventstore.Position
+	id            eventstore.MessageID
+	metadata      []byte // searchable text other than the payload, one field per line
+	falsePositive bool   // a false positive: the payload has the text, but not where required
 }
 
-func (l liveLog) findHits(ctx context.Context, f *FindFilter, all reach, limit int) ([]hit, eventstore.Position, error) {
-	p, err := l.findPiece(ctx, f, all, limit)
+func (l liveLog) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]hit, eventstore.Position, error) {
+	p, err := l.findInRange(ctx, f, all, limit)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -335,9 +335,9 @@ func (l liveLog) findHits(ctx context.Context, f *FindFilter, all reach, limit i
 	return hits, p.low, err
 }
 
-// findPiece returns the newest part of a position range, small enough for one statement to search.
-func (l liveLog) findPiece(ctx context.Context, f *FindFilter, all reach, limit int) (p piece, err error) {
-	p.reach = all
+// findInRange returns the newest part of a position range, small enough for one statement to search.
+func (l liveLog) findInRange(ctx context.Context, f *FindFilter, all positionRange, limit int) (p searchRange, err error) {
+	p.positionRange = all
 	if s := f.indexSearch(); s.keyed() {
 		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
 			limit = max(limit, findLikely)
@@ -346,14 +346,14 @@ func (l liveLog) findPiece(ctx context.Context, f *FindFilter, all reach, limit 
 			return p, err
 		}
 	}
-	if p.reach, err = l.q.narrow(ctx, p.reach, true); err != nil {
+	if p.positionRange, err = l.q.narrow(ctx, p.positionRange, true); err != nil {
 		return p, err
 	}
 	err = l.q.pool.QueryRow(ctx, findWindowSQL, pgx.QueryExecModeCacheDescribe, p.low, p.high, findEvents, findBytes).Scan(&p.low)
 	return p, err
 }
 
-func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p piece) ([]hit, error) {
+func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p searchRange) ([]hit, error) {
 	within, likely := p.toRead()
 	if within.empty() {
 		return nil, nil
@@ -376,15 +376,15 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p piece) ([]hit, err
 	settings := &pgx.Batch{}
 	settings.Queue(customPlanSQL)
 	hits, err := plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h hit, err error) {
-		var about, payload borrowed
+		var about, payload borrowedBytes
 		err = row.Scan(&h.at, &h.id, &about, &payload)
-		if h.wrong = !f.Content.inPayload(payload) || !search.in(about, payload); !h.wrong {
-			h.about = bytes.Clone(about)
+		if h.falsePositive = !f.Content.inPayload(payload) || !search.in(about, payload); !h.falsePositive {
+			h.metadata = bytes.Clone(about)
 		}
 		return h, err
-	}, findSQL, within.low, within.high, optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), f.RoutingKey, optional(f.DedupID),
+	}, findSQL, within.low, within.high, optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), f.RoutingKey, nullIfEmpty(f.DedupID),
 		names, values, text, part, part != nil && strings.ToUpper(*part) != *part, likely)
-	return slices.DeleteFunc(hits, func(h hit) bool { return h.wrong || f.repeats(h) }), err
+	return slices.DeleteFunc(hits, func(h hit) bool { return h.falsePositive || f.repeats(h) }), err
 }
 
 // inPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.

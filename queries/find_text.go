@@ -26,7 +26,7 @@ func (w words) in(texts ...[]byte) bool {
 	for _, word := range w {
 		found := false
 		for _, text := range texts {
-			found = found || place(text, word) >= 0
+			found = found || indexOfWord(text, word) >= 0
 		}
 		if !found {
 			return false
@@ -57,8 +57,8 @@ func (w words) longest(ends func(rune) bool) (longest string) {
 	return longest
 }
 
-// place returns where a text has a word, or -1.
-func place(text []byte, word string) int {
+// indexOfWord returns where a text has a word, or -1.
+func indexOfWord(text []byte, word string) int {
 	for from := 0; ; from++ {
 		i := bytes.Index(text[from:], []byte(word))
 		if i < 0 {
@@ -100,7 +100,7 @@ func (w words) excerpt(texts ...[]byte) string {
 		texts[i] = bytes.ToValidUTF8(unescaped(text), nil)
 		lower := bytes.ToLower(texts[i])
 		for _, word := range w {
-			if at := place(lower, word); at >= 0 {
+			if at := indexOfWord(lower, word); at >= 0 {
 				return cutText(texts[i], at-excerptBefore)
 			}
 		}

@@ -108,7 +108,7 @@ func (f *FlowFilter) check() (after flowPlace, err error) {
 	if f.Limit, err = checkLimit(f.Limit); err != nil || f.Cursor == "" {
 		return after, err
 	}
-	m, err := parseMark(flowPrefix, f.Cursor)
+	m, err := parseKeysetCursor(flowPrefix, f.Cursor)
 	after.id = eventstore.MessageID(m.number)
 	_, _ = fmt.Sscanf(m.text, "%d.%d", &after.branch, &after.generation) // the comparison below detects a parse error
 	if err != nil || after.id < 1 || after.branch < 0 || after.generation < 0 || after.cursor() != f.Cursor {
@@ -134,10 +134,10 @@ func (p flowPlace) follows(other flowPlace) bool {
 }
 
 func (p flowPlace) cursor() string {
-	return mark{int64(p.id), fmt.Sprintf("%d.%d", p.branch, p.generation)}.cursor(flowPrefix)
+	return keysetCursor{int64(p.id), fmt.Sprintf("%d.%d", p.branch, p.generation)}.cursor(flowPrefix)
 }
 
-func (r *relative) inFlow() FlowMessage {
+func (r *lineageNode) inFlow() FlowMessage {
 	m := FlowMessage{Member: r.Member, CausedBy: r.begun.CausedBy, Attempts: r.folded.Attempts, PublishedAt: r.begun.At}
 	if i := slices.IndexFunc(r.Events, func(e Event) bool { return e.Kind == eventstore.MessageDelivered }); i >= 0 {
 		m.DeliveredAt = &r.Events[i].At

@@ -83,12 +83,12 @@ func (q *Queries) flowProgress(
 		progress, found, streamed = FlowProgress{Unconfirmed: w.indexLags, TooLarge: w.exhausted}, w.found, nil
 		clear(ready)
 		for _, r := range members {
-			m, t := r.folded, r.trouble
+			m, t := r.folded, r.failures
 			if r.State == "" { // the state is unknown, because only the start of a long history was read
 				if m, err = q.message(ctx, r.ID, nil); err != nil {
 					return err
 				}
-				t = trouble{backsOff: m.Attempts > 0, failure: failureText(m.Reason, m.ErrorClass, m.Detail)}
+				t = failureDetails{backsOff: m.Attempts > 0, failure: failureText(m.Reason, m.ErrorClass, m.Detail)}
 				progress.TooLarge = progress.TooLarge || m.State == Redriven // a redrive made a copy that the traversal did not reach
 			} else {
 				m.State = r.State
@@ -116,7 +116,7 @@ func (q *Queries) flowProgress(
 }
 
 // descendants returns a message and all its descendants, in the order of their ids.
-func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*relative, error) {
+func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*lineageNode, error) {
 	w.begun[start.ID] = start
 	line, err := w.ascend(ctx, start.ID)
 	if err == nil {
@@ -128,8 +128,8 @@ func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*relati
 	return w.visit(ctx, slices.Sorted(maps.Keys(w.found)))
 }
 
-// trouble holds the details of a message's failures and retries, collected from its events.
-type trouble struct {
+// failureDetails holds the details of a message's failures and retries, collected from its events.
+type failureDetails struct {
 	failure  string    // why its last attempt failed, or why it was dead-lettered
 	backsOff bool      // the due time is a retry backoff, not set by a publisher, a snooze or an operator
 	due      time.Time // when the retry backoff ends
@@ -137,15 +137,15 @@ type trouble struct {
 }
 
 // note updates the failure details from the message's next event.
-func (t *trouble) note(e *eventstore.Event) {
-	reason, detail, class := death(e.Data)
+func (t *failureDetails) note(e *eventstore.Event) {
+	reason, detail, class := failureOf(e.Data)
 	switch e.Kind {
 	case eventstore.MessageRetried:
 		t.backOff(e, failureText(class, detail))
 	case eventstore.MessageLeaseExpired:
 		t.backOff(e, failureText("its lease expired", class, detail))
 	case eventstore.MessageDeadLettered:
-		*t = trouble{failure: failureText(reason, class, detail)}
+		*t = failureDetails{failure: failureText(reason, class, detail)}
 	case eventstore.MessagePurged:
 		t.outlived = reason == "retention"
 	default: // a change of only the priority keeps the due time
@@ -153,8 +153,8 @@ func (t *trouble) note(e *eventstore.Event) {
 	}
 }
 
-func (t *trouble) backOff(e *eventstore.Event, failure string) {
-	if *t = (trouble{failure: failure}); e.DueAt != nil {
+func (t *failureDetails) backOff(e *eventstore.Event, failure string) {
+	if *t = (failureDetails{failure: failure}); e.DueAt != nil {
 		t.backsOff, t.due = true, *e.DueAt
 	}
 }
@@ -163,7 +163,7 @@ func failureText(parts ...string) string {
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), ": ")
 }
 
-func stepInQueue(m *Message, t trouble) (step FlowStep, open bool) {
+func stepInQueue(m *Message, t failureDetails) (step FlowStep, open bool) {
 	step = FlowStep{ID: m.ID, Channel: m.Channel, Status: StepPending, State: m.State, Error: t.failure}
 	switch {
 	case m.State == Dead || t.outlived:

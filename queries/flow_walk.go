@@ -34,7 +34,7 @@ type flowWalk struct {
 
 func newFlowWalk(q *Queries, f FlowFilter, after flowPlace) *flowWalk {
 	return &flowWalk{
-		family: family{queries: q, members: map[eventstore.MessageID]*relative{}, left: flowMessages}, filter: f, after: after,
+		family: family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, left: flowMessages}, filter: f, after: after,
 		found: map[eventstore.MessageID]bool{}, begun: map[eventstore.MessageID]*beginning{},
 	}
 }
@@ -242,7 +242,7 @@ func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun
 }
 
 // visit returns the messages with the given IDs, loading the event history of any that are not yet cached.
-func (w *flowWalk) visit(ctx context.Context, ids []eventstore.MessageID) (members []*relative, err error) {
+func (w *flowWalk) visit(ctx context.Context, ids []eventstore.MessageID) (members []*lineageNode, err error) {
 	begun, err := w.begin(ctx, ids)
 	if err != nil {
 		return nil, err

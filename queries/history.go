@@ -18,7 +18,7 @@ type Event struct {
 
 // near divides the search for a message's events. walkSQL scans the channel's events up to this many positions after
 // the message's ID. lateSQL looks up the later ones in an index.
-const near = "16384" // distance in log positions from a message's ID; must match the index events_late
+const nearDistance = "16384" // distance in log positions from a message's ID; must match the index events_late
 
 // walkSQL is a recursive query that finds the events of message m that closely follow it in the log, using the index
 // events_batches. It starts at m.after, which is the message's ID or one of its events. Each step finds the channel's
@@ -51,15 +51,15 @@ const walkSQL = `
             from (
                 select b.position, b.kind, b.at, b.data,
                     row_number() over () as n,
-                    b.position - m.id <= ` + near + ` and ` + namesSQL + ` as named,
-                    b.position - m.id > ` + near + ` or coalesce(b.at > s.at + interval '10 s' and (
+                    b.position - m.id <= ` + nearDistance + ` and ` + namesSQL + ` as named,
+                    b.position - m.id > ` + nearDistance + ` or coalesce(b.at > s.at + interval '10 s' and (
                         s.position >= m.death
                         or s.ended
                         or s.kind = 'message.expired'
                         or (s.kind = 'message.published' and m.unsettled)), false) as late
                 from (
                     select b.position, b.kind, b.at, b.data, b.message_ids, b.message_ranges
-                    from leat_core.closed_batches(m.channel, m.id, s.position, m.id + ` + near + `, leat_core.active_from()) b
+                    from leat_core.closed_batches(m.channel, m.id, s.position, m.id + ` + nearDistance + `, leat_core.active_from()) b
                     where leat_core.active_from() > 1 and s.position < leat_core.active_from()
                     union all
                     (select b.position, b.kind, b.at, b.data, b.message_ids, b.message_ranges
@@ -123,7 +123,7 @@ const spreadSQL = `
 
 const isLateSQL = `
       and b.message_ids is not null
-      and b.position - m.id > ` + near + `
+      and b.position - m.id > ` + nearDistance + `
       and ` + namesSQL + `
       and coalesce((select bool_or(s.ended and not s.probe) from steps s where s.named), false) = false`
 
@@ -316,9 +316,9 @@ cross join lateral (
     limit 1
 ) d (position)`
 
-// never is a sentinel log position, higher than any real one, for an event that has not happened, such as the
+// neverPosition is a sentinel log position, higher than any real one, for an event that has not happened, such as the
 // dead-lettering of a live message.
-const never = eventstore.Position(math.MaxInt64)
+const neverPosition = eventstore.Position(math.MaxInt64)
 
 // deaths returns the position at which each message was dead-lettered, or never. A dead letter's history ends there, so
 // later events need not be searched. This is only an optimization: during a rebuild of the queue views, and on a
@@ -326,7 +326,7 @@ const never = eventstore.Position(math.MaxInt64)
 func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstore.Position, error) {
 	ids, channels, list := places(messages)
 	for i := range list {
-		list[i] = never
+		list[i] = neverPosition
 	}
 	if q.atStandby() {
 		return list, nil

@@ -39,8 +39,8 @@ func (o jsonbObject) text() json.RawMessage {
 	return append(text, '}')
 }
 
-// joined merges two JSON objects, like the jsonb operator ||.
-func joined(a, b []byte) json.RawMessage {
+// mergeObjects merges two JSON objects, like the jsonb operator ||.
+func mergeObjects(a, b []byte) json.RawMessage {
 	if len(a) > 0 && len(b) == 0 {
 		return a
 	}
@@ -49,8 +49,8 @@ func joined(a, b []byte) json.RawMessage {
 	return o.text()
 }
 
-// without removes members from a JSON object, like the jsonb operator -.
-func without(data []byte, names ...string) json.RawMessage {
+// withoutMembers removes members from a JSON object, like the jsonb operator -.
+func withoutMembers(data []byte, names ...string) json.RawMessage {
 	if !bytes.HasPrefix(data, []byte("{")) {
 		return data
 	}

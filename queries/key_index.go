@@ -31,9 +31,9 @@ func (s indexSearch) keyed() bool {
 	return s.dedupID != "" || (s.routingKey != nil && *s.routingKey != "")
 }
 
-// piece is the range of log positions that a search reads next.
-type piece struct {
-	reach
+// searchRange is the range of log positions that a search reads next.
+type searchRange struct {
+	positionRange
 	indexed   bool                  // the key index covers this range; otherwise any event in it may match
 	positions []eventstore.Position // positions of the candidate events, in search order
 }
@@ -41,16 +41,16 @@ type piece struct {
 const searchIndexSQL = `-- queries.searchIndex
 select p.first, p.last, p.positions from leat_core.search_index($1, $2, $3, $4, $5, $6, $7) p`
 
-// leastIndexed is the smallest position range for which the key index is used. Smaller ranges are scanned, as the index
+// minIndexedRange is the smallest position range for which the key index is used. Smaller ranges are scanned, as the index
 // usually lacks the newest events anyway.
-const leastIndexed = 1024
+const minIndexedRange = 1024
 
 // searchIndex searches the key index within a range of log positions. It returns the first subrange (the last if
 // backwards is set) and, if the index covers it, the positions that may match. The "enough" argument limits their
 // number.
-func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all reach, backwards bool, enough int) (p piece, err error) {
-	if all.high-all.low < leastIndexed {
-		return piece{reach: all}, nil
+func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all positionRange, backwards bool, enough int) (p searchRange, err error) {
+	if all.high-all.low < minIndexedRange {
+		return searchRange{positionRange: all}, nil
 	}
 	err = q.pool.QueryRow(ctx, searchIndexSQL, s.routingKey, s.dedupID, int32s(s.channels), all.low, all.high, backwards, enough).
 		Scan(&p.low, &p.high, &p.positions)
@@ -60,15 +60,15 @@ func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all reach, bac
 
 // toRead returns the log range to read and the candidate positions in it. The positions are nil, meaning scan the whole
 // range, if the key index does not cover it or the candidates are so dense that a scan is cheaper.
-func (p piece) toRead() (reach, []eventstore.Position) {
+func (p searchRange) toRead() (positionRange, []eventstore.Position) {
 	if !p.indexed {
-		return p.reach, nil
+		return p.positionRange, nil
 	}
 	if len(p.positions) == 0 {
-		return reach{1, 0}, nil
+		return positionRange{1, 0}, nil
 	}
 	first, last := p.positions[0], p.positions[len(p.positions)-1]
-	r := reach{min(first, last), max(first, last)}
+	r := positionRange{min(first, last), max(first, last)}
 	if int(r.high-r.low) < 4*len(p.positions) {
 		return r, nil
 	}

@@ -97,7 +97,7 @@ func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, afte
 	if after != 0 {
 		depth = len(path) - 1
 	}
-	f := &family{queries: q, members: map[eventstore.MessageID]*relative{}, left: limit}
+	f := &family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, left: limit}
 	if err := f.grow(ctx, path[depth:], after); err != nil {
 		return nil, err
 	}

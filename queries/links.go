@@ -66,11 +66,11 @@ func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next s
 	if err != nil {
 		return nil, "", err
 	}
-	source, err := q.linked(ctx, f.Source)
+	source, err := q.filterChannel(ctx, f.Source)
 	if err != nil {
 		return nil, "", wrap(err, "list links")
 	}
-	target, err := q.linked(ctx, f.Target)
+	target, err := q.filterChannel(ctx, f.Target)
 	if err != nil {
 		return nil, "", wrap(err, "list links")
 	}
@@ -85,8 +85,8 @@ func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next s
 	return page, next, nil
 }
 
-// linked finds the channel of a filter. nil means all channels.
-func (q *Queries) linked(ctx context.Context, name string) (*eventstore.ChannelID, error) {
+// filterChannel finds the channel of a filter. nil means all channels.
+func (q *Queries) filterChannel(ctx context.Context, name string) (*eventstore.ChannelID, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -103,7 +103,7 @@ func (q *Queries) Link(ctx context.Context, id eventstore.LinkID) (Link, error) 
 	if err != nil {
 		return Link{}, wrap(err, "look at link %d", id)
 	}
-	link, err := one(rows, scanLink, eventstore.NewError(eventstore.LinkNotFound, "There is no link %d.", id))
+	link, err := optionalRow(rows, scanLink, eventstore.NewError(eventstore.LinkNotFound, "There is no link %d.", id))
 	return link, wrap(err, "look at link %d", id)
 }
 

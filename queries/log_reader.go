@@ -10,30 +10,30 @@ import (
 
 // LogReader reads the log in order, or in reverse order, piece by piece.
 type LogReader struct {
-	primary  *Queries
-	queries  *Queries // where the next events are read: the primary or the replica
-	filter   EventsFilter
-	channels []eventstore.ChannelID
-	left     int                   // how many more events the reader may return
-	all      reach                 // positions that are still to be read
-	to       eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
-	held     bool                  // open transactions may hold some events back
-	window   reach                 // the range of log positions that one filtered query scans
-	likely   []eventstore.Position // the only events of the window that may match; nil: any
-	indexed  int                   // number of candidate events that the key index has returned so far
-	narrowed bool                  // the current position range was cheap to scan, so the page may continue past it
-	rows     int                   // how many rows to ask for next
-	most     int                   // bytes that the next chunk may have
-	message  *beginning            // the message whose events the filter selects, if any
-	named    cursor                // when filtering by message: the last event read from its history
-	restore  *Event                // a pending log.restored event, which a tailing reader gets despite its filter
-	row      eventRow              // scan buffer, reused for every row
+	primary       *Queries
+	queries       *Queries // where the next events are read: the primary or the replica
+	filter        EventsFilter
+	channels      []eventstore.ChannelID
+	left          int                   // how many more events the reader may return
+	remaining     positionRange         // positions that are still to be read
+	to            eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
+	held          bool                  // open transactions may hold some events back
+	window        positionRange         // the range of log positions that one filtered query scans
+	candidates    []eventstore.Position // the only events of the window that may match; nil: any
+	indexed       int                   // number of candidate events that the key index has returned so far
+	narrowed      bool                  // the current position range was cheap to scan, so the page may continue past it
+	rows          int                   // how many rows to ask for next
+	maxBytes      int                   // bytes that the next chunk may have
+	message       *beginning            // the message whose events the filter selects, if any
+	historyCursor cursor                // when filtering by message: the last event read from its history
+	restore       *Event                // a pending log.restored event, which a tailing reader gets despite its filter
+	row           eventRow              // scan buffer, reused for every row
 }
 
-// reach is a range of positions from low to high, both inclusive.
-type reach struct{ low, high eventstore.Position }
+// positionRange is a range of positions from low to high, both inclusive.
+type positionRange struct{ low, high eventstore.Position }
 
-func (r reach) empty() bool { return r.low > r.high }
+func (r positionRange) empty() bool { return r.low > r.high }
 
 // ReadLog begins to read the log up to its current end. If an open transaction holds events
 // back, it waits some seconds. Then the error is Busy, and names the session.
@@ -42,18 +42,18 @@ func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 	if err != nil {
 		return nil, err
 	}
-	r := &LogReader{primary: q, queries: q, filter: f, left: f.Limit, rows: chunkFirst, most: chunkMost, window: reach{1, 0}}
+	r := &LogReader{primary: q, queries: q, filter: f, left: f.Limit, rows: firstChunkRows, maxBytes: maxChunkBytes, window: positionRange{1, 0}}
 	if f.Limit == 0 {
 		r.left = math.MaxInt
 	}
-	if r.all, r.to, err = q.span(ctx, &f, after); err != nil {
+	if r.remaining, r.to, err = q.positionsFor(ctx, &f, after); err != nil {
 		return nil, wrap(err, "read the log")
 	}
-	r.held = r.all.high < r.to && !f.Follow
+	r.held = r.remaining.high < r.to && !f.Follow
 	if r.held && f.Backwards {
 		err = r.settle(ctx)
 	} else {
-		err = r.choose(ctx)
+		err = r.chooseServer(ctx)
 	}
 	if err == nil && (f.From > 0 || after > 0) {
 		err = r.findRestore(ctx)
@@ -64,9 +64,9 @@ func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 	return r, nil
 }
 
-// choose selects the server that returns the next events: the standby or the primary. It also looks up the
+// chooseServer selects the server that returns the next events: the standby or the primary. It also looks up the
 // channels of the filter again, because a new channel may have the name.
-func (r *LogReader) choose(ctx context.Context) error {
+func (r *LogReader) chooseServer(ctx context.Context) error {
 	return r.primary.fromLog(ctx, func(q *Queries) (err error) {
 		r.queries = q
 		r.channels, err = q.channelsNamed(ctx, r.filter.Channel)
@@ -76,7 +76,7 @@ func (r *LogReader) choose(ctx context.Context) error {
 
 // Done reports whether everything was read, up to the end of the log when ReadLog was called,
 // or up to the limit.
-func (r *LogReader) Done() bool { return (r.all.empty() && !r.held) || r.left <= 0 }
+func (r *LogReader) Done() bool { return (r.remaining.empty() && !r.held) || r.left <= 0 }
 
 // settle waits for open transactions. After that, the reader can read up to the end.
 func (r *LogReader) settle(ctx context.Context) error {
@@ -88,26 +88,26 @@ func (r *LogReader) settle(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.all.high, r.held = min(settled, durable, r.to), false
-	return r.choose(ctx)
+	r.remaining.high, r.held = min(settled, durable, r.to), false
+	return r.chooseServer(ctx)
 }
 
 // Complete reports whether no more events can match, even if the log grows.
 func (r *LogReader) Complete() bool {
-	return r.left <= 0 || r.filter.Backwards || (r.filter.To > 0 && r.all.low > r.filter.To)
+	return r.left <= 0 || r.filter.Backwards || (r.filter.To > 0 && r.remaining.low > r.filter.To)
 }
 
 // Settled returns the upper bound of the reader's range of log positions, which Extend can raise.
-func (r *LogReader) Settled() eventstore.Position { return r.all.high }
+func (r *LogReader) Settled() eventstore.Position { return r.remaining.high }
 
 // Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
 // events.
 func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) error {
-	r.all.high = max(r.all.high, settled)
+	r.remaining.high = max(r.remaining.high, settled)
 	if r.filter.To > 0 {
-		r.all.high = min(r.all.high, r.filter.To)
+		r.remaining.high = min(r.remaining.high, r.filter.To)
 	}
-	err := r.choose(ctx)
+	err := r.chooseServer(ctx)
 	if err == nil {
 		err = r.findRestore(ctx)
 	}
@@ -117,7 +117,7 @@ func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) err
 // Next reads the next events, and calls visit for each. An event is valid until visit
 // returns. There may be no event, because each call reads only a bounded part of the log.
 func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
-	low := r.all.low
+	low := r.remaining.low
 	inOrder := func(e *Event) {
 		r.tellRestore(e.Position, visit)
 		visit(e)
@@ -127,14 +127,14 @@ func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 		r.queries = r.primary
 		err = r.readOn(ctx, low, inOrder)
 	}
-	r.tellRestore(r.all.low, visit)
+	r.tellRestore(r.remaining.low, visit)
 	return wrap(err, "read the log")
 }
 
 // readOn reads the next events, first waiting for open transactions if necessary. The low argument is the position at
 // which the current call to Next began.
 func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit func(*Event)) (err error) {
-	if r.all.empty() && !r.Done() {
+	if r.remaining.empty() && !r.Done() {
 		if err := r.settle(ctx); err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit f
 func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 	if r.window.empty() {
 		if err := r.openWindow(ctx); err != nil || r.window.empty() {
-			r.window = reach{1, 0} // leave the window empty, so that the next call opens a new one
+			r.window = positionRange{1, 0} // leave the window empty, so that the next call opens a new one
 			return err
 		}
 	}
@@ -169,13 +169,13 @@ func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 	r.left -= c.events
 	r.rows = c.next(r.rows)
 	switch {
-	case err != nil || c.cut || c.events == limit: // there may be more events
+	case err != nil || c.truncated || c.events == limit: // there may be more events
 	case r.filter.Backwards:
 		c.last = r.window.low
 	default:
 		c.last = r.window.high
 	}
-	r.pass(c.last)
+	r.advanceTo(c.last)
 	return err
 }
 
@@ -183,10 +183,10 @@ func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 // events of a range.
 func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	f := &r.filter
-	p := piece{reach: r.all}
+	p := searchRange{positionRange: r.remaining}
 	if s := (indexSearch{f.RoutingKey, f.DedupID, r.channels}); s.keyed() || (f.Channel != "" && !f.onlyBatches()) {
 		// Fetch more index candidates each time, in case the other conditions reject most of them.
-		if p, err = r.queries.searchIndex(ctx, s, r.all, f.Backwards, min(max(r.left, r.indexed), chunkEvents)); err != nil {
+		if p, err = r.queries.searchIndex(ctx, s, r.remaining, f.Backwards, min(max(r.left, r.indexed), chunkEvents)); err != nil {
 			return err
 		}
 	}
@@ -196,47 +196,47 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 		r.openIndexed(p)
 		return nil
 	}
-	part, err := r.queries.narrow(ctx, p.reach, f.Backwards)
-	if r.window, r.likely = part, nil; err == nil && f.selective() {
+	part, err := r.queries.narrow(ctx, p.positionRange, f.Backwards)
+	if r.window, r.candidates = part, nil; err == nil && f.selective() {
 		r.window, err = r.nextWindow(ctx, part)
 	}
-	r.narrowed = r.window == part && part != r.all
+	r.narrowed = r.window == part && part != r.remaining
 	return err
 }
 
 // openIndexed skips to the first candidate event that the key index returned in p, and restricts the next reads to
 // those candidates.
-func (r *LogReader) openIndexed(p piece) {
+func (r *LogReader) openIndexed(p searchRange) {
 	switch {
 	case len(p.positions) == 0 && r.filter.Backwards:
-		r.all.high = p.low - 1
+		r.remaining.high = p.low - 1
 	case len(p.positions) == 0:
-		r.all.low = p.high + 1
+		r.remaining.low = p.high + 1
 	case r.filter.Backwards:
-		r.window, r.likely = p.toRead()
-		r.all.high = r.window.high
+		r.window, r.candidates = p.toRead()
+		r.remaining.high = r.window.high
 	default:
-		r.window, r.likely = p.toRead()
-		r.all.low = r.window.low
+		r.window, r.candidates = p.toRead()
+		r.remaining.low = r.window.low
 	}
 }
 
-// pass notes that all positions up to last were read. In reverse order, these are the
+// advanceTo notes that all positions up to last were read. In reverse order, these are the
 // positions down to last.
-func (r *LogReader) pass(last eventstore.Position) {
+func (r *LogReader) advanceTo(last eventstore.Position) {
 	if r.filter.Backwards {
-		r.all.high, r.window.high = last-1, last-1
+		r.remaining.high, r.window.high = last-1, last-1
 	} else {
-		r.all.low, r.window.low = last+1, last+1
+		r.remaining.low, r.window.low = last+1, last+1
 	}
 }
 
-// passed returns the last position that was read.
-func (r *LogReader) passed() eventstore.Position {
+// lastRead returns the last position that was read.
+func (r *LogReader) lastRead() eventstore.Position {
 	if r.filter.Backwards {
-		return r.all.high + 1
+		return r.remaining.high + 1
 	}
-	return r.all.low - 1
+	return r.remaining.low - 1
 }
 
 // nextOfMessage reads the next events of a message's history.
@@ -251,34 +251,34 @@ func (r *LogReader) nextOfMessage(ctx context.Context, visit func(*Event)) (err 
 		return err
 	}
 	if r.message == nil {
-		r.all.low = r.all.high + 1
+		r.remaining.low = r.remaining.high + 1
 		return nil
 	}
 	if r.filter.Backwards {
 		return r.historyBackwards(ctx, visit)
 	}
-	page, next, err := r.queries.history(ctx, r.message, r.named, MaxLimit)
+	page, next, err := r.queries.history(ctx, r.message, r.historyCursor, MaxLimit)
 	if err != nil {
 		return err
 	}
 	for i := range page {
 		e := &page[i]
 		switch {
-		case e.Position > r.all.high || r.left <= 0:
+		case e.Position > r.remaining.high || r.left <= 0:
 			next = ""
-		case e.Position < r.all.low:
-			r.named = cursor(e.Position)
+		case e.Position < r.remaining.low:
+			r.historyCursor = cursor(e.Position)
 		default:
-			r.named = cursor(e.Position)
+			r.historyCursor = cursor(e.Position)
 			if r.filter.matches(e, r.channels) {
 				r.left--
-				r.pass(e.Position)
+				r.advanceTo(e.Position)
 				visit(e)
 			}
 		}
 	}
 	if next == "" && r.left > 0 {
-		r.all.low = r.all.high + 1
+		r.remaining.low = r.remaining.high + 1
 	}
 	return nil
 }
@@ -289,12 +289,12 @@ func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) er
 	var last []Event // the newest events that match
 	keep := min(r.left, MaxLimit)
 	err := r.queries.eachEvent(ctx, r.message, func(e Event) bool {
-		if e.Position >= r.all.low && e.Position <= r.all.high && r.filter.matches(&e, r.channels) {
+		if e.Position >= r.remaining.low && e.Position <= r.remaining.high && r.filter.matches(&e, r.channels) {
 			if last = append(last, e); len(last) > 2*keep {
 				last = slices.Clone(last[len(last)-keep:])
 			}
 		}
-		return e.Position < r.all.high
+		return e.Position < r.remaining.high
 	})
 	if err != nil {
 		return err
@@ -306,9 +306,9 @@ func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) er
 	}
 	r.left -= len(last)
 	if len(last) < keep {
-		r.all.high = r.all.low - 1
+		r.remaining.high = r.remaining.low - 1
 	} else {
-		r.pass(last[len(last)-1].Position)
+		r.advanceTo(last[len(last)-1].Position)
 	}
 	return nil
 }

@@ -177,9 +177,9 @@ func (m *Message) apply(e *eventstore.Event, known effects) {
 	case m.State == Dead:
 		at := e.At
 		m.DiedAt, m.ExpiresAt = &at, nil
-		m.Reason, m.Detail, m.ErrorClass = death(e.Data)
+		m.Reason, m.Detail, m.ErrorClass = failureOf(e.Data)
 	case m.State == Purged:
-		reason, _, _ := death(e.Data)
+		reason, _, _ := failureOf(e.Data)
 		m.Cancelled = reason == "cancelled"
 	}
 	m.Owner, m.Delivery = "", 0
@@ -196,8 +196,8 @@ func routeCause(data json.RawMessage) string {
 	return d.Cause
 }
 
-// death reads from the data of an event why a message has failed or was removed.
-func death(data json.RawMessage) (reason, detail, class string) {
+// failureOf reads from the data of an event why a message has failed or was removed.
+func failureOf(data json.RawMessage) (reason, detail, class string) {
 	var d struct {
 		Reason     string `json:"reason"`
 		Detail     string `json:"detail"`

@@ -260,7 +260,7 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 	if f.WithPayload {
 		f.Payload = WholePayload
 	}
-	var rows []sized[Message]
+	var rows []countedRow[Message]
 	if f.AsOf != nil {
 		rows, err = q.messagesAsOf(ctx, queue, f, after, limit, state)
 	} else {
@@ -269,8 +269,8 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 	if err != nil {
 		return nil, "", wrap(err, "look into queue %q", queue)
 	}
-	page, next = cut(rows, limit, Message.number)
-	return in(queue, page), next, nil
+	page, next = trimPage(rows, limit, Message.number)
+	return setChannel(queue, page), next, nil
 }
 
 func (f *MessagesFilter) check() error {
@@ -289,7 +289,7 @@ func (f *MessagesFilter) check() error {
 
 func (q *Queries) messagesNow(
 	ctx context.Context, queue string, f MessagesFilter, after cursor, limit int, state *int16,
-) (rows []sized[Message], err error) {
+) (rows []countedRow[Message], err error) {
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
 		id, err := queueID(ctx, tx, queue)
 		if err != nil {
@@ -310,13 +310,13 @@ func (q *Queries) messagesNow(
 
 // cause returns the dead-letter filters (reason, detail and error class) as the array parameter that causeSQL expects.
 func (f *MessagesFilter) cause() []*string {
-	return []*string{optional(f.Reason), f.Detail, f.ErrorClass}
+	return []*string{nullIfEmpty(f.Reason), f.Detail, f.ErrorClass}
 }
 
 func (m Message) number() int64 { return int64(m.ID) }
 
-// in sets the channel of the messages.
-func in(queue string, page []Message) []Message {
+// setChannel sets the channel of the messages.
+func setChannel(queue string, page []Message) []Message {
 	for i := range page {
 		page[i].Channel = queue
 	}

@@ -72,7 +72,7 @@ func (q *Queries) Mirror(ctx context.Context, name string) (Mirror, error) {
 	if err != nil {
 		return Mirror{}, wrap(err, "look at mirror %s", name)
 	}
-	mirror, err := one(rows, pgx.RowToStructByPos[Mirror], none)
+	mirror, err := optionalRow(rows, pgx.RowToStructByPos[Mirror], none)
 	return mirror, wrap(err, "look at mirror %s", name)
 }
 

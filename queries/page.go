@@ -6,22 +6,22 @@ import "github.com/jackc/pgx/v5"
 // single oversized row gets a page of its own.
 const pageBytes = 8 << 20
 
-// sized is a result row, along with the number of rows that its page would have if it had no byte limit.
-type sized[T any] struct {
+// countedRow is a result row, along with the number of rows that its page would have if it had no byte limit.
+type countedRow[T any] struct {
 	row   T
 	total int
 }
 
 // withTotal makes a scan function for rows that have the total as their last column.
-func withTotal[T any](scan func(row pgx.CollectableRow, total *int) (T, error)) pgx.RowToFunc[sized[T]] {
-	return func(row pgx.CollectableRow) (s sized[T], err error) {
+func withTotal[T any](scan func(row pgx.CollectableRow, total *int) (T, error)) pgx.RowToFunc[countedRow[T]] {
+	return func(row pgx.CollectableRow) (s countedRow[T], err error) {
 		s.row, err = scan(row, &s.total)
 		return s, err
 	}
 }
 
-// cut removes the extra row that was fetched to detect a next page, and returns that page's cursor.
-func cut[T any](rows []sized[T], limit int, id func(T) int64) (page []T, next string) {
+// trimPage removes the extra row that was fetched to detect a next page, and returns that page's cursor.
+func trimPage[T any](rows []countedRow[T], limit int, id func(T) int64) (page []T, next string) {
 	for _, r := range rows[:min(len(rows), limit)] {
 		page = append(page, r.row)
 	}

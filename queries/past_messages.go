@@ -67,7 +67,7 @@ func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*Pa
 	return from, to, wrap(err, "read the messages of %s", f.Channel)
 }
 
-func (a *archivedLog) pastRange(ctx context.Context, f *PastFilter) (all reach, err error) {
+func (a *archivedLog) pastRange(ctx context.Context, f *PastFilter) (all positionRange, err error) {
 	events := EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until}
 	if _, err := events.check(); err != nil {
 		return all, err

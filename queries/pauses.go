@@ -64,7 +64,7 @@ func (f *family) addPauses(ctx context.Context) error {
 		return err
 	}
 	for i := range queued {
-		f.members[queued[i].ID].addPauses(changes(pauses[i]))
+		f.members[queued[i].ID].addPauses(pauseChanges(pauses[i]))
 	}
 	return nil
 }
@@ -80,8 +80,8 @@ func scanPause(row pgx.CollectableRow) (e pause, err error) {
 	return e, err
 }
 
-// changes returns the events that began or ended a pause.
-func changes(all []pause) (list []pause) {
+// pauseChanges returns the events that began or ended a pause.
+func pauseChanges(all []pause) (list []pause) {
 	reason := ""
 	for _, e := range all {
 		if e.reason != reason {
@@ -93,7 +93,7 @@ func changes(all []pause) (list []pause) {
 
 // addPauses adds to a message's history the events that paused or resumed its queue while it was there, and any pause
 // already in effect when it arrived. pauses must be in order.
-func (r *relative) addPauses(pauses []pause) {
+func (r *lineageNode) addPauses(pauses []pause) {
 	begin, end := eventstore.Position(r.ID), eventstore.Position(math.MaxInt64)
 	switch r.State {
 	case Ready, Delayed, InFlight:

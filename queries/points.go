@@ -105,7 +105,7 @@ func (q *Queries) points(ctx context.Context, stream string, name *string) ([]ev
 	if err != nil {
 		return nil, err
 	}
-	id, err := one(rows, pgx.RowTo[eventstore.ChannelID], missing)
+	id, err := optionalRow(rows, pgx.RowTo[eventstore.ChannelID], missing)
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +128,7 @@ func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset 
 	var outcome string
 	rows, err := q.pool.Query(ctx, pointOutcomeSQL, stream, name, offset)
 	if err == nil {
-		outcome, err = one(rows, pgx.RowTo[string], missing)
+		outcome, err = optionalRow(rows, pgx.RowTo[string], missing)
 	}
 	return outcome, wrap(err, "look at point %q of %q", name, stream)
 }
@@ -162,7 +162,7 @@ order by c.name, p.name`
 func scanDeclaredPoint(row pgx.CollectableRow) (s spec.PointSettings, err error) {
 	var policy failurePolicy
 	err = row.Scan(&s.Stream, &s.Point, &s.Partitions, &s.Match, &policy)
-	s.Partitions = unless(s.Partitions, 1)
+	s.Partitions = omitDefault(s.Partitions, 1)
 	return s.WithPolicy(policy.MaxAttempts, policy.ParkIn, policy.retry()), err
 }
 

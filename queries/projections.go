@@ -76,15 +76,15 @@ func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.P
 		case <-ctx.Done():
 			return position, ctx.Err()
 		case <-deadline.C:
-			return position, q.late(ctx, projection, position, at)
+			return position, q.projectionLagError(ctx, projection, position, at)
 		case <-time.After(projectionPollInterval):
 		}
 	}
 }
 
-// late is the error for a projection that is behind. It names the transaction that holds
+// projectionLagError is the error for a projection that is behind. It names the transaction that holds
 // the projection back.
-func (q *Queries) late(ctx context.Context, projection string, position, at eventstore.Position) error {
+func (q *Queries) projectionLagError(ctx context.Context, projection string, position, at eventstore.Position) error {
 	holder, err := q.log.OpenAppend(ctx, at)
 	if err != nil {
 		return wrap(err, "look what holds back %s", projection)

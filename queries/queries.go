@@ -27,13 +27,13 @@ const rebuildingRetry = time.Second
 
 // Queries reads the queue views and the log.
 type Queries struct {
-	pool    *pgxpool.Pool
-	log     *eventstore.Store
-	source  source
-	archive *archive.Reader // nil: there is none
-	timeout time.Duration   // how long to wait for open transactions that have published
-	folding chan struct{}   // semaphore, held while a point-in-time query reads the log
-	effects atomic.Pointer[effects]
+	pool          *pgxpool.Pool
+	log           *eventstore.Store
+	source        source
+	archive       *archive.Reader // nil: there is none
+	timeout       time.Duration   // how long to wait for open transactions that have published
+	asOfSemaphore chan struct{}   // semaphore, held while a point-in-time query reads the log
+	effects       atomic.Pointer[effects]
 
 	replica *eventstore.Replica // nil: there is none
 	standby *Queries            // the instance that queries the replica; nil without a replica, and in that instance
@@ -46,7 +46,7 @@ type Queries struct {
 // New makes Queries for a pool.
 func New(pool *pgxpool.Pool) *Queries {
 	q := &Queries{
-		pool: pool, log: eventstore.New(pool), timeout: eventstore.SettlePatience, folding: make(chan struct{}, 1),
+		pool: pool, log: eventstore.New(pool), timeout: eventstore.SettlePatience, asOfSemaphore: make(chan struct{}, 1),
 		groupLook: 100_000, groupTime: time.Second,
 	}
 	q.source = liveLog{q}
@@ -94,8 +94,8 @@ func (q *Queries) readViews(ctx context.Context, read func(pgx.Tx) error) error 
 	return eventstore.FromPg(err)
 }
 
-// one reads a row that may be missing.
-func one[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *eventstore.Error) (T, error) {
+// optionalRow reads a row that may be missing.
+func optionalRow[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *eventstore.Error) (T, error) {
 	v, err := pgx.CollectExactlyOneRow(rows, scan)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return v, missing
@@ -139,8 +139,8 @@ func checkText(field, text string) error {
 	return nil
 }
 
-// optional makes the parameter of a filter. "" becomes null.
-func optional(text string) *string {
+// nullIfEmpty makes the parameter of a filter. "" becomes null.
+func nullIfEmpty(text string) *string {
 	if text == "" {
 		return nil
 	}

@@ -188,8 +188,8 @@ func firstEvent(ctx context.Context, s source, end eventstore.Position) (begin, 
 		first, err = s.archive.FirstSince(time.Time{}, s.archive.First, end-1)
 		return s.archive.First, first, err
 	case *twoTiers:
-		if live = s.liveLog; s.old != nil {
-			return firstEvent(ctx, s.old, end)
+		if live = s.liveLog; s.archived != nil {
+			return firstEvent(ctx, s.archived, end)
 		}
 	}
 	if err := live.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
@@ -219,14 +219,14 @@ func (r *reconciler) run(ctx context.Context, s source) (err error) {
 	if c.Next > c.To {
 		return nil
 	}
-	if r.tiers, err = effectTiers(ctx, s, reach{c.Next, c.Seen}, c.Judged); err != nil {
+	if r.tiers, err = effectTiers(ctx, s, positionRange{c.Next, c.Seen}, c.Judged); err != nil {
 		return err
 	}
 	messages, last, err := r.readSources(ctx)
 	if err != nil {
 		return err
 	}
-	judged, err := r.judgeInBatches(ctx, messages)
+	judged, err := r.classifyInBatches(ctx, messages)
 	if err != nil {
 		return err
 	}
@@ -244,9 +244,9 @@ func (r *reconciler) run(ctx context.Context, s source) (err error) {
 	return nil
 }
 
-// judgeInBatches checks a prefix of the messages, at least one, and returns its length. If a batch has more descendants
+// classifyInBatches checks a prefix of the messages, at least one, and returns its length. If a batch has more descendants
 // than a walk can hold, it retries with a smaller one.
-func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (judged int, err error) {
+func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) (judged int, err error) {
 	for size := walkBatch; judged < len(messages); {
 		batch := messages[judged:min(judged+size, len(messages))]
 		w := &effectWalk{reconciler: r}
@@ -258,7 +258,7 @@ func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (ju
 			continue
 		}
 		for i := range batch {
-			r.judge(&batch[i], &w.sources[i], w.lastRun(&w.sources[i]))
+			r.classify(&batch[i], &w.sources[i], w.lastRun(&w.sources[i]))
 		}
 		judged += len(batch)
 		if p := &r.page; r.work >= reconcileWork || len(p.Missing)+len(p.Repeated)+len(p.Late) >= reconcileDifferences {
@@ -268,10 +268,10 @@ func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (ju
 	return judged, nil
 }
 
-// judge classifies a message whose descendants are known, and adds it to the page. A recalled message is counted apart,
+// classify classifies a message whose descendants are known, and adds it to the page. A recalled message is counted apart,
 // and its last run is checked as a message of its own. If that run is outside the period, its discrepancies are
 // reported for the recalled message.
-func (r *reconciler) judge(m *arrival, n *effectNode, last lastRun) {
+func (r *reconciler) classify(m *arrival, n *effectNode, last lastRun) {
 	p := &r.page
 	p.Messages++
 	tooLong := func(end int64) bool { return r.Within != nil && end-m.at > r.Within.Microseconds() }
@@ -283,7 +283,7 @@ func (r *reconciler) judge(m *arrival, n *effectNode, last lastRun) {
 		r.countApart(excuse{recalled, r.Source})
 	case len(n.effects) > 1 && !r.AtLeastOne:
 		p.Repeated = append(p.Repeated, differenceOf(m, n))
-	case n.cut && (len(n.effects) == 0 || !r.AtLeastOne):
+	case n.truncated && (len(n.effects) == 0 || !r.AtLeastOne):
 		r.countApart(excuse{rank: undecided})
 	case (n.lapsed || len(n.effects) > 0) && !slices.ContainsFunc(n.effects, func(e effectOf) bool { return !e.withdrawn }):
 		r.countApart(excuse{withdrawn, r.Target})

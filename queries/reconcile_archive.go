@@ -22,17 +22,17 @@ func (a *archivedLog) horizon() (horizon, error) {
 // archivedEffectLog reads the events for a reconciliation from an archive. It implements effectLog.
 type archivedEffectLog struct {
 	archive *archive.Snapshot
-	reach
+	positionRange
 	judged   eventstore.Position
 	rest     *liveEffectLog // source of the events after the archive's end; nil without a database
 	channels map[*archive.Channel]*channelLife
 }
 
-func newArchivedEffectLog(a *archivedLog, r reach, judged eventstore.Position, rest *liveEffectLog) *archivedEffectLog {
+func newArchivedEffectLog(a *archivedLog, r positionRange, judged eventstore.Position, rest *liveEffectLog) *archivedEffectLog {
 	return &archivedEffectLog{a.archive, r, judged, rest, map[*archive.Channel]*channelLife{}}
 }
 
-func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r reach, _ bool, visit func(*Event)) (eventstore.Position, error) {
+func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r positionRange, _ bool, visit func(*Event)) (eventstore.Position, error) {
 	last, begun := r.high, false
 	err := a.archive.Arrivals(channels, r.low, r.high, func(e *wire.Event) (bool, error) {
 		if !begun {

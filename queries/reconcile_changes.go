@@ -83,12 +83,12 @@ func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*ef
 	}
 	// First read the events that closely follow the messages in the log. Most messages reach their final state there,
 	// and so need no lookup in the index events_late.
-	near := neighbours(nodes, nearPositions)
+	near := splitAtGaps(nodes, nearPositions)
 	for _, p := range l.parts {
 		var lows, highs []int64
 		for _, group := range near {
 			first, last := eventstore.Position(group[0].id), eventstore.Position(group[len(group)-1].id)
-			if r := (reach{max(first, p.low), min(last+nearPositions, p.high)}); !r.empty() {
+			if r := (positionRange{max(first, p.low), min(last+nearPositions, p.high)}); !r.empty() {
 				lows, highs = append(lows, int64(r.low)), append(highs, int64(r.high))
 			}
 		}
@@ -98,7 +98,7 @@ func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*ef
 			}
 		}
 	}
-	for _, group := range neighbours(nodes, lateGap) {
+	for _, group := range splitAtGaps(nodes, lateGap) {
 		if err := l.lateChanges(ctx, c, group, deliveries, visit); err != nil {
 			return err
 		}
@@ -124,8 +124,8 @@ func (l *liveEffectLog) lateChanges(ctx context.Context, c *channelLife, nodes [
 	return nil
 }
 
-// neighbours splits messages, which are in order, wherever two are more than gap apart.
-func neighbours(nodes []*effectNode, gap eventstore.MessageID) (groups [][]*effectNode) {
+// splitAtGaps splits messages, which are in order, wherever two are more than gap apart.
+func splitAtGaps(nodes []*effectNode, gap eventstore.MessageID) (groups [][]*effectNode) {
 	first := 0
 	for i := range nodes {
 		if i+1 == len(nodes) || nodes[i+1].id-nodes[i].id > gap {
@@ -138,11 +138,11 @@ func neighbours(nodes []*effectNode, gap eventstore.MessageID) (groups [][]*effe
 func (l *liveEffectLog) eachChange(ctx context.Context, visit func(*Event), sql string, args ...any) error {
 	var (
 		e                 Event
-		kind, data        borrowed
+		kind, data        borrowedBytes
 		ids, ranges, lone idList
 	)
 	return l.each(ctx, []any{(*int64)(&e.Position), &kind, &ids, &ranges, &data, &lone}, func() {
-		e.Kind, e.MessageIDs, e.MessageRanges, e.Data = eventstore.Kind(same(string(e.Kind), kind)), ids, e.MessageRanges[:0], []byte(data)
+		e.Kind, e.MessageIDs, e.MessageRanges, e.Data = eventstore.Kind(reuseString(string(e.Kind), kind)), ids, e.MessageRanges[:0], []byte(data)
 		for i := 0; i+1 < len(ranges); i += 2 {
 			e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: ranges[i], Last: ranges[i+1]})
 		}

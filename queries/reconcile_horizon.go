@@ -77,11 +77,11 @@ func (q *Queries) limitToIndex(ctx context.Context, h *horizon) error {
 	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(nil, &indexed); err != nil {
 		return err
 	}
-	seen, err := q.endOfEvents(ctx, reach{indexed + 1, h.Seen}, unindexedEvents)
+	seen, err := q.endOfEvents(ctx, positionRange{indexed + 1, h.Seen}, unindexedEvents)
 	if err != nil || seen == h.Seen {
 		return err
 	}
-	half, err := q.endOfEvents(ctx, reach{indexed + 1, seen}, unindexedEvents/2)
+	half, err := q.endOfEvents(ctx, positionRange{indexed + 1, seen}, unindexedEvents/2)
 	if h.Seen = seen; half < h.Judged {
 		h.Judged, h.Behind = half, behindProjection
 	}
@@ -94,7 +94,7 @@ from (select e.position from leat.events e where e.position between $1 and $2 or
 
 // endOfEvents returns the upper bound that limits a range of log positions to its first n events. If the range has at
 // most n events, that is its own end.
-func (q *Queries) endOfEvents(ctx context.Context, r reach, n int) (eventstore.Position, error) {
+func (q *Queries) endOfEvents(ctx context.Context, r positionRange, n int) (eventstore.Position, error) {
 	if r.high-r.low < eventstore.Position(n) {
 		return r.high, nil
 	}

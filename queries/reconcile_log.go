@@ -15,7 +15,7 @@ import (
 // logPart is a position range within one closed (no longer written) log partition, or within the active ones. A query
 // planned for that range opens no other partitions.
 type logPart struct {
-	reach
+	positionRange
 	late        []eventstore.ChannelID // the channels that have entries in events_late; nil: any
 	republishes bool                   // this range of the log may contain republish events
 }
@@ -26,7 +26,7 @@ from unnest(leat_core.parts($1::bigint - 1, $2)) p (range)
 left join lateral (select * from leat.closed_partitions c where c.high = upper(p.range) and c.low <= lower(p.range) offset 0) c on true
 order by 1`
 
-func (q *Queries) logParts(ctx context.Context, r reach) ([]logPart, error) {
+func (q *Queries) logParts(ctx context.Context, r positionRange) ([]logPart, error) {
 	return collect(ctx, q.pool, func(row pgx.CollectableRow) (p logPart, err error) {
 		err = row.Scan(&p.low, &p.high, &p.late, &p.republishes)
 		return p, err
@@ -36,7 +36,7 @@ func (q *Queries) logParts(ctx context.Context, r reach) ([]logPart, error) {
 // liveEffectLog reads the events for a reconciliation from PostgreSQL. It implements effectLog.
 type liveEffectLog struct {
 	q *Queries
-	reach
+	positionRange
 	judged     eventstore.Position
 	parts      []logPart
 	generation int
@@ -45,8 +45,8 @@ type liveEffectLog struct {
 	channels   map[eventstore.ChannelID]*channelLife
 }
 
-func newLiveEffectLog(ctx context.Context, q *Queries, r reach, judged eventstore.Position) (l *liveEffectLog, err error) {
-	l = &liveEffectLog{q: q, reach: r, judged: judged, channels: map[eventstore.ChannelID]*channelLife{}}
+func newLiveEffectLog(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (l *liveEffectLog, err error) {
+	l = &liveEffectLog{q: q, positionRange: r, judged: judged, channels: map[eventstore.ChannelID]*channelLife{}}
 	if err := errors.Join(q.checkRetained(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func newLiveEffectLog(ctx context.Context, q *Queries, r reach, judged eventstor
 	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(&l.generation, &l.indexed); err != nil {
 		return nil, err
 	}
-	return l, l.readRecent(ctx, reach{max(l.indexed+1, r.low), r.high})
+	return l, l.readRecent(ctx, positionRange{max(l.indexed+1, r.low), r.high})
 }
 
 const unindexedCausesSQL = `-- queries.unindexedCauses
@@ -64,7 +64,7 @@ select e.position, leat_core.cause_ids(e.data -> 'causedBy')
 from leat.events e
 where e.position between $1 and $2 and e.kind = 'message.published' and e.data ? 'causedBy'`
 
-func (l *liveEffectLog) readRecent(ctx context.Context, r reach) error {
+func (l *liveEffectLog) readRecent(ctx context.Context, r positionRange) error {
 	// Fail rather than scan too many events that the "causes" projection has not indexed. On a replica, or after a
 	// rebuild, it may lag further behind than when the first page was read.
 	if end, err := l.q.endOfEvents(ctx, r, 2*unindexedEvents); err != nil || end < r.high {
@@ -156,7 +156,7 @@ order by e.position`
 const nextEventSQL = `-- queries.nextEvent
 select coalesce((select e.position from leat_core.next_event($1::bigint) e), $2)`
 
-func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (eventstore.Position, error) {
+func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r positionRange, content bool, visit func(*Event)) (eventstore.Position, error) {
 	if r.high-r.low >= reconcileWindow { // jump to the next event: starting a new log partition skips millions of positions
 		if err := l.q.pool.QueryRow(ctx, nextEventSQL, r.low, r.high).Scan(&r.low); err != nil {
 			return 0, err
@@ -185,7 +185,7 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r reach
 func (l *liveEffectLog) arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) (err error) {
 	parts := l.parts
 	if positions[0] < l.low { // origins of copies may precede the range
-		if parts, err = l.q.logParts(ctx, reach{positions[0], positions[len(positions)-1]}); err != nil {
+		if parts, err = l.q.logParts(ctx, positionRange{positions[0], positions[len(positions)-1]}); err != nil {
 			return err
 		}
 	}
@@ -208,7 +208,7 @@ func (l *liveEffectLog) eachArrival(ctx context.Context, visit func(*Event), sql
 		at                 pgtype.Timestamptz
 		offset             pgtype.Int8
 		ids, origins       idList
-		key, headers, data borrowed
+		key, headers, data borrowedBytes
 	)
 	targets := []any{(*int64)(&e.Position), &at, (*int32)(&e.ChannelID), &offset, &ids, &origins, &key, &headers, &data}
 	return l.each(ctx, targets, func() {

@@ -20,14 +20,14 @@ const listedEffects = 10
 const nearPositions = 16384
 
 // effectNode is a message in a reconciliation's graph: one in the source channel, or a descendant on the way to the
-// target channel. Once effectWalk.sumUp has run, the last five fields include the results of its descendants.
+// target channel. Once effectWalk.propagateResults has run, the last five fields include the results of its descendants.
 type effectNode struct {
 	id, origin eventstore.MessageID
 	channel    *channelLife
 	state      State
 	changed    eventstore.Position // the event that has set the state
 	end        eventstore.Position // after this position, the message can have no events except republishes
-	lost       bool                // a full queue has evicted it
+	evicted    bool                // a full queue has evicted it
 	died       bool                // it left its queue as a dead letter, without a user's action
 	byHand     bool                // a user has redriven or corrected it
 	unsettled  bool                // the message was copied, or caused another, after the reconciliation's cutoff
@@ -36,11 +36,11 @@ type effectNode struct {
 	recalled   bool                // a recall has copied it
 	superseded bool                // a recall has run it again, so its own outcome and effects do not count
 
-	cut     bool       // not all descendants were followed
-	effects []effectOf // the first messages that it caused in the target channel, by ID
-	open    excuse     // strongest reason why descendants still in progress have not reached the target
-	stopped excuse     // strongest reason why descendants that have stopped never reached the target
-	lapsed  bool       // it caused a message in the target channel that was withdrawn before any delivery
+	truncated bool       // not all descendants were followed
+	effects   []effectOf // the first messages that it caused in the target channel, by ID
+	open      excuse     // strongest reason why descendants still in progress have not reached the target
+	stopped   excuse     // strongest reason why descendants that have stopped never reached the target
+	lapsed    bool       // it caused a message in the target channel that was withdrawn before any delivery
 }
 
 // effectOf identifies a message in the target channel that a source message caused, directly or indirectly.
@@ -51,7 +51,7 @@ type effectOf struct {
 }
 
 func effectNodeOf(m *arrival, c *channelLife) effectNode {
-	n := effectNode{id: m.id, origin: m.origin, channel: c, state: waiting, end: never}
+	n := effectNode{id: m.id, origin: m.origin, channel: c, state: waiting, end: neverPosition}
 	switch {
 	case c.exchange:
 		n.state = Unroutable
@@ -110,11 +110,11 @@ func (n *effectNode) apply(c *change, judged eventstore.Position) {
 	if c.position <= n.changed || c.kind == eventstore.MessageRouted && (!n.channel.exchange || c.reason == CauseRepublish) {
 		return
 	}
-	n.state, n.changed, n.end = changeStates[c.kind], c.position, never
+	n.state, n.changed, n.end = changeStates[c.kind], c.position, neverPosition
 	n.withdrawn = n.state == Expired || n.state == Purged && (c.reason == "" || c.reason == "cancelled")
 	switch n.state {
 	case Acked, Discarded, Purged, Redriven:
-		n.end, n.lost, n.died = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
+		n.end, n.evicted, n.died = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
 	case Expired:
 		n.end = c.position + nearPositions // the transaction that expired the message may also dead-letter it
 	default:
@@ -160,7 +160,7 @@ func (n *effectNode) ownRank() excuseRank {
 	switch {
 	case n.superseded:
 		return noExcuse
-	case n.state == Deleted, n.state == Purged && !n.lost && !n.died:
+	case n.state == Deleted, n.state == Purged && !n.evicted && !n.died:
 		return cancelled
 	case n.state == Dead, n.died, n.state == Redriven && !n.byHand:
 		return dead
@@ -196,7 +196,7 @@ func (n *effectNode) finish(hidden bool) {
 }
 
 func (n *effectNode) inherit(child *effectNode) {
-	n.cut, n.open, n.stopped = n.cut || child.cut, stronger(n.open, child.open), stronger(n.stopped, child.stopped)
+	n.truncated, n.open, n.stopped = n.truncated || child.truncated, stronger(n.open, child.open), stronger(n.stopped, child.stopped)
 	n.lapsed = n.lapsed || child.lapsed
 	for _, e := range child.effects {
 		n.addEffect(e)

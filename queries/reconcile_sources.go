@@ -17,7 +17,7 @@ type effectLog interface {
 	// arrivals visits, in order, the events that publish or copy messages to the named channels. It reads only a
 	// bounded prefix of the range, and returns the last position covered. If content is set, the events include routing
 	// keys and headers.
-	arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (last eventstore.Position, err error)
+	arrivals(ctx context.Context, channels []string, r positionRange, content bool, visit func(*Event)) (last eventstore.Position, err error)
 	// arrivalsAt visits the publish and copy events at the given sorted positions.
 	arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error
 	// causes returns up to limit cause-effect pairs whose cause is one of the sorted ids.
@@ -35,7 +35,7 @@ type effectLog interface {
 // effectTier is a storage tier (the archive or the live log) with the range of positions that it covers.
 type effectTier struct {
 	effectLog
-	reach
+	positionRange
 }
 
 // claim says that a published message names another as its cause.
@@ -76,8 +76,8 @@ func eachArrival(e *Event, visit func(m arrival, key string)) {
 	}
 }
 
-// push is append, but doubles a full list, so that a long one is copied less often.
-func push[T any](list []T, item T) []T {
+// appendDoubling is append, but doubles a full list, so that a long one is copied less often.
+func appendDoubling[T any](list []T, item T) []T {
 	if len(list) == cap(list) {
 		list = slices.Grow(list, max(len(list), 16))
 	}
@@ -86,21 +86,21 @@ func push[T any](list []T, item T) []T {
 
 // effectTiers splits a range of positions between the archive and the live log, and returns a reader for each part. A
 // channel counts as deleted only if it was deleted by the cutoff position, judged.
-func effectTiers(ctx context.Context, s source, r reach, judged eventstore.Position) (tiers []effectTier, err error) {
+func effectTiers(ctx context.Context, s source, r positionRange, judged eventstore.Position) (tiers []effectTier, err error) {
 	live, _ := s.(liveLog)
 	switch s := s.(type) {
 	case *archivedLog:
 		return []effectTier{{newArchivedEffectLog(s, r, judged, nil), r}}, s.checkRetained(ctx, r.low)
 	case *twoTiers:
-		if live = s.liveLog; r.low >= s.border {
+		if live = s.liveLog; r.low >= s.logBegin {
 			break
 		}
 		if err := s.checkRetained(ctx, r.low); err != nil {
 			return nil, err
 		}
-		old, recent := reach{r.low, s.border - 1}, reach{s.border, max(r.high, s.border-1)}
+		old, recent := positionRange{r.low, s.logBegin - 1}, positionRange{s.logBegin, max(r.high, s.logBegin-1)}
 		l, err := newLiveEffectLog(ctx, live.q, recent, judged)
-		return []effectTier{{newArchivedEffectLog(s.old, old, judged, l), old}, {l, recent}}, err
+		return []effectTier{{newArchivedEffectLog(s.archived, old, judged, l), old}, {l, recent}}, err
 	}
 	l, err := newLiveEffectLog(ctx, live.q, r, judged)
 	return []effectTier{{l, r}}, err
@@ -145,11 +145,11 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 		}
 		copies := map[eventstore.Position][]filteredCopy{} // keyed by the position of their origin
 		t := r.tierAt(last + 1)
-		last, err = t.arrivals(ctx, channels, reach{last + 1, min(t.high, c.To)}, r.selects != nil, func(e *Event) {
+		last, err = t.arrivals(ctx, channels, positionRange{last + 1, min(t.high, c.To)}, r.selects != nil, func(e *Event) {
 			switch {
 			case e.Channel == r.Target:
 				r.nearby = appendEffect(r.nearby, e)
-			case r.during(e.At):
+			case r.inPeriod(e.At):
 				messages = r.selectFrom(e, messages, copies)
 			}
 		})
@@ -164,8 +164,8 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 	return messages, last, nil
 }
 
-// during reports whether a time is in the period to check.
-func (r *reconciler) during(at time.Time) bool {
+// inPeriod reports whether a time is in the period to check.
+func (r *reconciler) inPeriod(at time.Time) bool {
 	return (r.Since.IsZero() || !at.Before(r.Since)) && (r.Until.IsZero() || at.Before(r.Until))
 }
 
@@ -175,7 +175,7 @@ func appendEffect(list []arrival, e *Event) []arrival {
 	if e.Kind == eventstore.MessagePublished {
 		eachArrival(e, func(m arrival, _ string) {
 			if m.parent == 0 {
-				list = push(list, m)
+				list = appendDoubling(list, m)
 			}
 		})
 	}
@@ -195,7 +195,7 @@ func (r *reconciler) selectFrom(e *Event, messages []arrival, copies map[eventst
 		case r.selects != nil && e.Kind == eventstore.MessageCopied:
 			copies[origin] = append(copies[origin], filteredCopy{m, key, own})
 		case r.selects == nil || r.selects(key, e.Headers):
-			messages = push(messages, m)
+			messages = appendDoubling(messages, m)
 		}
 	})
 	return messages
@@ -214,7 +214,7 @@ func (r *reconciler) selectCopies(ctx context.Context, messages []arrival, copie
 		for _, c := range copies[origin.Position] {
 			headers := origin.Headers
 			if len(c.headers) > 0 {
-				headers = joined(headers, c.headers)
+				headers = mergeObjects(headers, c.headers)
 			}
 			if r.selects(c.key, headers) {
 				messages = append(messages, c.arrival)

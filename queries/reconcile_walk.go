@@ -85,14 +85,14 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		}
 		if depth == walkDepth || w.full {
 			for _, n := range generation {
-				n.cut = true
+				n.truncated = true
 			}
 		}
 	}
 	if err := w.readTarget(ctx); err != nil {
 		return err
 	}
-	w.sumUp()
+	w.propagateResults()
 	return nil
 }
 
@@ -102,7 +102,7 @@ func (w *effectWalk) readTarget(ctx context.Context) error {
 	var nodes []*effectNode
 	for i := range w.arrived {
 		if w.arrived[i].state == waiting { // it is in a queue
-			nodes = push(nodes, &w.arrived[i].effectNode)
+			nodes = appendDoubling(nodes, &w.arrived[i].effectNode)
 		}
 	}
 	err := w.eachChange(ctx, nodes, false, func(c *change, n *effectNode) { n.apply(c, w.cursor.Judged) })
@@ -116,8 +116,8 @@ func (w *effectWalk) readTarget(ctx context.Context) error {
 
 func (w *effectWalk) add(n *effectNode) { w.nodes[n.id], w.next = n, append(w.next, n) }
 
-// room is how many more messages or edges the walk may hold.
-func (w *effectWalk) room() int { return max(0, walkSize-len(w.edges)) }
+// capacityLeft is how many more messages or edges the walk may hold.
+func (w *effectWalk) capacityLeft() int { return max(0, walkSize-len(w.edges)) }
 
 // expand processes one level of the traversal: it loads the messages' states, and adds their copies, their corrections
 // and the messages they caused.
@@ -153,7 +153,7 @@ func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) 
 func (w *effectWalk) eachChange(ctx context.Context, nodes []*effectNode, deliveries bool, visit func(*change, *effectNode)) error {
 	byChannel := map[*channelLife][]*effectNode{}
 	for _, n := range nodes {
-		byChannel[n.channel] = push(byChannel[n.channel], n)
+		byChannel[n.channel] = appendDoubling(byChannel[n.channel], n)
 	}
 	var what change
 	for c, nodes := range byChannel {
@@ -199,8 +199,8 @@ func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Posit
 			if w.nodes[m.parent] == nil {
 				return
 			}
-			if w.full = w.full || len(found) == w.room(); !w.full {
-				found = push(found, m)
+			if w.full = w.full || len(found) == w.capacityLeft(); !w.full {
+				found = appendDoubling(found, m)
 			}
 		})
 	})
@@ -255,13 +255,13 @@ func (w *effectWalk) readClaims(ctx context.Context, generation []*effectNode) (
 		ids[i] = n.id
 	}
 	for _, t := range w.tiers {
-		more, err := t.causes(ctx, ids, w.room()+1)
+		more, err := t.causes(ctx, ids, w.capacityLeft()+1)
 		if err != nil {
 			return nil, err
 		}
 		claims = append(more, claims...)
 	}
-	if w.full = len(claims) > w.room(); w.full && len(w.edges) == 0 && len(generation) > 1 {
+	if w.full = len(claims) > w.capacityLeft(); w.full && len(w.edges) == 0 && len(generation) > 1 {
 		return nil, nil // the batch is too large, and will be retried with fewer messages
 	}
 	slices.SortFunc(claims, func(a, b claim) int { return cmp.Compare(a.effect, b.effect) })
@@ -278,7 +278,7 @@ func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) e
 	case err != nil:
 		return err
 	case c.name == w.Target:
-		w.arrived = push(w.arrived, targetEdge{effectNodeOf(m, c), parent, m.at, m.parent == 0})
+		w.arrived = appendDoubling(w.arrived, targetEdge{effectNodeOf(m, c), parent, m.at, m.parent == 0})
 	case w.Via == nil || slices.Contains(w.Via, c.name) || c.name == w.Source && m.parent != 0:
 		child := w.nodes[m.id]
 		if child == nil {
@@ -289,15 +289,15 @@ func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) e
 		parent.recalled = parent.recalled || m.recall != 0
 	}
 	if key := (runKey{c, m.origin}); m.recall != 0 && m.id > w.runs[key].id {
-		w.runs[key] = lastRun{m.id, c.name == w.Source && m.position <= w.cursor.To && w.during(time.UnixMicro(m.at))}
+		w.runs[key] = lastRun{m.id, c.name == w.Source && m.position <= w.cursor.To && w.inPeriod(time.UnixMicro(m.at))}
 	}
 	return nil
 }
 
-// sumUp propagates each message's results up to its ancestors: the target messages it caused, or the reasons why it
+// propagateResults propagates each message's results up to its ancestors: the target messages it caused, or the reasons why it
 // caused none. It works in descending ID order, so a child, whose ID is higher than its parents', is complete before
 // they inherit from it.
-func (w *effectWalk) sumUp() {
+func (w *effectWalk) propagateResults() {
 	hidden := map[*channelLife]bool{}
 	for _, n := range w.nodes {
 		h, known := hidden[n.channel]

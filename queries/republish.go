@@ -56,7 +56,7 @@ func (q *Queries) Republish(ctx context.Context, id eventstore.Position) (events
 	if err != nil {
 		return eventstore.Republish{}, wrap(err, "look at republish %d", id)
 	}
-	r, err := one(rows, scanRepublish, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", id))
+	r, err := optionalRow(rows, scanRepublish, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", id))
 	return r, wrap(err, "look at republish %d", id)
 }
 

@@ -23,10 +23,10 @@ func (r *LogReader) findRestore(ctx context.Context) error {
 		return nil
 	}
 	var at eventstore.Position
-	if err := r.primary.pool.QueryRow(ctx, restoreAcrossSQL, pgx.QueryExecModeCacheDescribe, r.all.low).Scan(&at); err != nil || at == 0 {
+	if err := r.primary.pool.QueryRow(ctx, restoreAcrossSQL, pgx.QueryExecModeCacheDescribe, r.remaining.low).Scan(&at); err != nil || at == 0 {
 		return err
 	}
-	unfiltered := LogReader{queries: r.primary, window: reach{at, at}, most: chunkMost}
+	unfiltered := LogReader{queries: r.primary, window: positionRange{at, at}, maxBytes: maxChunkBytes}
 	_, err := unfiltered.read(ctx, 1, func(e *Event) {
 		if r.filter.MessageID != 0 || !r.filter.matches(e, r.channels) {
 			r.restore = new(e.clone())

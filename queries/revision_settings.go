@@ -82,7 +82,7 @@ func (e *catalogEvent) channelChanges(before, after *Channel) []spec.SettingChan
 	before.Kind, before.Mode = after.Kind, after.Mode
 	from, to := spec.ChannelSpec{Policy: before.Policy().Patch()}, spec.ChannelSpec{Policy: after.Policy().Patch()}
 	if e.before.data == nil {
-		to = spec.ChannelSpec{Kind: after.Kind, Mode: unless(after.Mode, "standard"), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
+		to = spec.ChannelSpec{Kind: after.Kind, Mode: omitDefault(after.Mode, "standard"), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
 		from = spec.ChannelSpec{}
 	}
 	return spec.SettingsOf(from).Until(spec.SettingsOf(to))

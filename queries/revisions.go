@@ -138,7 +138,7 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.R
 		err = row.Scan(&e.Position, &e.At, &e.Actor, &e.event, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
 			&e.before.channel, (*[]byte)(&e.before.data), &e.before.ttl)
 		return e, err
-	}, revisionsSQL, kinds, optional(f.Channel), optional(f.Actor), last, limit+1)
+	}, revisionsSQL, kinds, nullIfEmpty(f.Channel), nullIfEmpty(f.Actor), last, limit+1)
 	if len(events) > limit {
 		events, page.NextCursor = events[:limit], cursor(events[limit-1].Position).String()
 	}

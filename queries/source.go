@@ -42,10 +42,10 @@ type source interface {
 	now(ctx context.Context) (time.Time, error)
 	channelNames(ctx context.Context) ([]ChannelName, error)
 	// findRange returns the positions that a search covers.
-	findRange(ctx context.Context, f *EventsFilter) (reach, error)
+	findRange(ctx context.Context, f *EventsFilter) (positionRange, error)
 	// findHits searches the newest part of a position range, and returns the lowest position searched. Hits are sorted
 	// newest first. Those beyond limit may be omitted.
-	findHits(ctx context.Context, f *FindFilter, all reach, limit int) (hits []hit, low eventstore.Position, err error)
+	findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []hit, low eventstore.Position, err error)
 	// checkRetained returns an error if the source has lost a position.
 	checkRetained(ctx context.Context, p eventstore.Position) error
 }

@@ -22,31 +22,31 @@ select s.last_value,
        coalesce((select b.first_position from leat.log_begin b), 1)
 from leat.position_seq s`
 
-// span returns the range of log positions in which a filter's events can lie. It must run as a separate statement
+// positionsFor returns the range of log positions in which a filter's events can lie. It must run as a separate statement
 // before the events are read. It rejects a cursor or start position beyond the end of the log.
 //
 // If open transactions can still add events, the range stops short of them, and the second result is where it will end
 // once they finish.
-func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Position) (found reach, to eventstore.Position, err error) {
+func (q *Queries) positionsFor(ctx context.Context, f *EventsFilter, after eventstore.Position) (found positionRange, to eventstore.Position, err error) {
 	var low, high, drawn, begin eventstore.Position
 	if err = q.pool.QueryRow(ctx, endsSQL).Scan(&drawn, &begin); err != nil {
-		return reach{}, 0, err
+		return positionRange{}, 0, err
 	}
 	durable := q.log.DurablePosition
 	if f.Follow {
 		durable = q.log.ReplicatedPosition
 	}
 	if high, err = durable(ctx); err != nil {
-		return reach{}, 0, err
+		return positionRange{}, 0, err
 	}
 	if f.From > drawn+1 || after > drawn {
-		return reach{}, 0, eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
+		return positionRange{}, 0, eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
 	}
 	if f.Kept || f.MessageID != 0 { // ignore the log's start: retention keeps all of a message's history or none
 		begin = 1
 	}
 	if f.beginsBefore(begin, after) {
-		return reach{}, 0, eventsGone(begin)
+		return positionRange{}, 0, eventsGone(begin)
 	}
 	low, to = max(f.From, eventstore.Position(f.MessageID), begin), drawn
 	if f.To > 0 {
@@ -62,13 +62,13 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 	high = min(high, to)
 	if !f.Since.IsZero() {
 		if low, err = q.firstSince(ctx, f.Since.Add(-eventstore.ClockSlack), low, high+1); err != nil {
-			return reach{}, 0, err
+			return positionRange{}, 0, err
 		}
 	}
 	if !f.Until.IsZero() {
 		end, err := q.firstSince(ctx, f.Until.Add(eventstore.ClockSlack), low, high+1)
 		if err != nil {
-			return reach{}, 0, err
+			return positionRange{}, 0, err
 		}
 		if end <= high { // no open transaction can still add events to the range
 			high, to = end-1, end-1
@@ -77,7 +77,7 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 	if !f.AcrossGaps {
 		err = q.checkGaps(ctx, low, high)
 	}
-	return reach{low, high}, to, err
+	return positionRange{low, high}, to, err
 }
 
 const firstSinceSQL = `-- queries.firstSince
@@ -140,7 +140,7 @@ const windowBatchesSQL = `
 
 // nextWindow returns the next positions that one statement reads. In reverse order, these
 // are the last positions that are left.
-func (r *LogReader) nextWindow(ctx context.Context, all reach) (reach, error) {
+func (r *LogReader) nextWindow(ctx context.Context, all positionRange) (positionRange, error) {
 	sql, size := windowSQL, windowEvents
 	switch {
 	case r.filter.onlyBatches() && r.filter.Backwards:
@@ -160,9 +160,9 @@ func (r *LogReader) nextWindow(ctx context.Context, all reach) (reach, error) {
 	case errors.Is(err, pgx.ErrNoRows):
 		return all, nil
 	case r.filter.Backwards:
-		return reach{end, all.high}, err
+		return positionRange{end, all.high}, err
 	default:
-		return reach{all.low, end}, err
+		return positionRange{all.low, end}, err
 	}
 }
 
@@ -172,7 +172,7 @@ select case when $3 then greatest($1, (select c.low from leat.closed_partitions 
 
 // narrow returns a prefix of a position range, or a suffix if end is set, that spans at most eight closed (no longer
 // written) log partitions. This limits how many partitions one query opens.
-func (q *Queries) narrow(ctx context.Context, all reach, end bool) (part reach, err error) {
+func (q *Queries) narrow(ctx context.Context, all positionRange, end bool) (part positionRange, err error) {
 	if all.high-all.low < 8<<23 { // no query needed: 8 log partitions always span at least 8<<23 positions
 		return all, nil
 	}

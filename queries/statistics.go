@@ -158,7 +158,7 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if err := f.round(); err != nil {
 		return nil, f, err
 	}
-	channel, err := q.linked(ctx, f.Channel)
+	channel, err := q.filterChannel(ctx, f.Channel)
 	if err != nil {
 		return nil, f, wrap(err, "read statistics")
 	}
@@ -166,9 +166,9 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if f.Total {
 		sql, args = totalStatisticsSQL, append(args, f.Step, f.Channel)
 	}
-	var s summary
+	var s intervalSummary
 	err = q.fromLog(ctx, func(q *Queries) error {
-		s = summary{filter: f}
+		s = intervalSummary{filter: f}
 		batch := &pgx.Batch{}
 		batch.Queue(customPlanSQL)
 		batch.Queue(sql, args...).Query(s.read)
@@ -195,14 +195,14 @@ func (f *StatisticsFilter) round() error {
 	return nil
 }
 
-// summary aggregates per-minute statistics into intervals.
-type summary struct {
+// intervalSummary aggregates per-minute statistics into intervals.
+type intervalSummary struct {
 	filter     StatisticsFilter
 	list       []Statistics
 	first, ack *ddsketch.DDSketch // latency sketches of the last interval in list
 }
 
-func (s *summary) read(rows pgx.Rows) error {
+func (s *intervalSummary) read(rows pgx.Rows) error {
 	var (
 		channel    string
 		minute     time.Time
@@ -234,7 +234,7 @@ func (s *summary) read(rows pgx.Rows) error {
 
 // interval starts a new result row for the interval that contains the given minute, unless the last row already covers
 // that channel and interval.
-func (s *summary) interval(channel string, minute time.Time) error {
+func (s *intervalSummary) interval(channel string, minute time.Time) error {
 	f := s.filter
 	since := minute.Sub(f.From)
 	from := f.From.Add(since - since%f.Step)
@@ -255,7 +255,7 @@ func (s *summary) interval(channel string, minute time.Time) error {
 }
 
 // end computes the percentiles of the last interval.
-func (s *summary) end() (err error) {
+func (s *intervalSummary) end() (err error) {
 	if len(s.list) == 0 {
 		return nil
 	}
@@ -418,7 +418,7 @@ func ranked[T any](ctx context.Context, q *Queries, what, sql, channel string, l
 	if err != nil {
 		return nil, err
 	}
-	id, err := q.linked(ctx, channel)
+	id, err := q.filterChannel(ctx, channel)
 	if err != nil {
 		return nil, wrap(err, "%s", what)
 	}

@@ -46,7 +46,7 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 	err := fromDatabase(ctx, func(q *Queries) error {
 		return q.atBorder(ctx, func(t *twoTiers) error {
 			err := ask(&Queries{source: t})
-			beyond = t.beyond
+			beyond = t.needsArchive
 			return err
 		})
 	})
@@ -59,7 +59,7 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 			return err
 		}
 		return q.archive.Read(ctx, func(s *archive.Snapshot) error {
-			source, err := t.with(ctx, s, reached)
+			source, err := t.withArchive(ctx, s, reached)
 			if err != nil {
 				return err
 			}
@@ -76,7 +76,7 @@ func (q *Queries) atBorder(ctx context.Context, ask func(*twoTiers) error) error
 		return err
 	}
 	for range 3 {
-		result := ask(&twoTiers{liveLog: liveLog{q}, border: before})
+		result := ask(&twoTiers{liveLog: liveLog{q}, logBegin: before})
 		if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&after); err != nil || after == before {
 			return cmp.Or(result, err)
 		}
@@ -98,10 +98,10 @@ from leat_core.rare_log('{message.erased}', $1) e
 where e.position > $1
 order by 1`
 
-// with adds an archive to the source. reached is the position up to which the continuous archiver has written the
+// withArchive adds an archive to the source. reached is the position up to which the continuous archiver has written the
 // archive and verified that it belongs to this log.
-func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ source, err error) {
-	rest, end := &recentLog{live: t.liveLog, border: t.border}, t.border-1
+func (t *twoTiers) withArchive(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ source, err error) {
+	rest, end := &recentLog{live: t.liveLog, border: t.logBegin}, t.logBegin-1
 	switch {
 	case s.Last < end && reached >= end:
 		return nil, errArchiveCut(s.Last, reached)
@@ -112,7 +112,7 @@ func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached events
 			return nil, err
 		}
 	}
-	t.old = &archivedLog{archive: s, end: end, rest: rest}
+	t.archived = &archivedLog{archive: s, end: end, rest: rest}
 	rest.erased, err = collect(ctx, t.q.pool, pgx.RowTo[eventstore.MessageID], erasedSinceSQL, s.Erased)
 	return t, err
 }
@@ -121,22 +121,22 @@ func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached events
 // and otherwise from the archive.
 type twoTiers struct {
 	liveLog
-	border eventstore.Position // where the log begins
-	old    *archivedLog        // the archive; nil during a query's first attempt, which uses only the database
-	beyond bool                // the attempt without the archive found that it needs the archive
+	logBegin     eventstore.Position // where the log begins
+	archived     *archivedLog        // the archive; nil during a query's first attempt, which uses only the database
+	needsArchive bool                // the attempt without the archive found that it needs the archive
 }
 
-// need checks that this attempt at the query can read the archive. If not, it records that the archive is needed and
+// requireArchive checks that this attempt at the query can read the archive. If not, it records that the archive is needed and
 // returns errArchived.
-func (t *twoTiers) need() error {
-	if t.old != nil {
+func (t *twoTiers) requireArchive() error {
+	if t.archived != nil {
 		return nil
 	}
-	t.beyond = true
+	t.needsArchive = true
 	return errArchived
 }
 
-func (t *twoTiers) isOld(id eventstore.MessageID) bool { return eventstore.Position(id) < t.border }
+func (t *twoTiers) isOld(id eventstore.MessageID) bool { return eventstore.Position(id) < t.logBegin }
 
 // inArchive reports whether some of a message's events may exist only in the archive. That applies to a message found
 // in the archive, and to an old stream message: only in streams can retention keep a message but drop some of its
@@ -149,8 +149,8 @@ func (t *twoTiers) ancestry(ctx context.Context, id eventstore.MessageID, steps 
 	for id != 0 && len(path) <= steps {
 		more, err := t.liveLog.ancestry(ctx, id, steps-len(path))
 		if err == nil && len(more) == 0 && t.isOld(id) {
-			if err = t.need(); err == nil {
-				more, err = t.old.ancestry(ctx, id, 0)
+			if err = t.requireArchive(); err == nil {
+				more, err = t.archived.ancestry(ctx, id, 0)
 			}
 		}
 		if err != nil || len(more) == 0 {
@@ -171,10 +171,10 @@ func (t *twoTiers) beginnings(ctx context.Context, ids []eventstore.MessageID) (
 	if err != nil || len(missing) == 0 {
 		return list, err
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return nil, err
 	}
-	more, err := t.old.beginnings(ctx, missing)
+	more, err := t.archived.beginnings(ctx, missing)
 	return append(list, more...), err
 }
 
@@ -187,10 +187,10 @@ func (t *twoTiers) effectIndex(ctx context.Context) (effectFinder, bool, error) 
 		if err != nil || !slices.ContainsFunc(causes, t.isOld) {
 			return effects, err
 		}
-		if err := t.need(); err != nil {
+		if err := t.requireArchive(); err != nil {
 			return nil, err
 		}
-		old, err := t.old.archive.Effects(causes, t.old.end, limit)
+		old, err := t.archived.archive.Effects(causes, t.archived.end, limit)
 		effects = slices.Compact(slices.Sorted(slices.Values(append(effects, old...))))
 		return effects[:min(len(effects), limit)], err
 	}, complete, err
@@ -200,30 +200,30 @@ func (t *twoTiers) notFound(ctx context.Context, id eventstore.MessageID) error 
 	if !t.isOld(id) {
 		return t.liveLog.notFound(ctx, id)
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return err
 	}
-	return t.old.notFound(ctx, id)
+	return t.archived.notFound(ctx, id)
 }
 
 func (t *twoTiers) checkRetained(ctx context.Context, p eventstore.Position) error {
-	if p >= t.border {
+	if p >= t.logBegin {
 		return t.liveLog.checkRetained(ctx, p)
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return err
 	}
-	return t.old.checkRetained(ctx, p)
+	return t.archived.checkRetained(ctx, p)
 }
 
 func (t *twoTiers) history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error) {
 	if !t.inArchive(b) {
 		return t.liveLog.history(ctx, b, after, limit)
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return nil, err
 	}
-	return t.old.history(ctx, b, after, limit)
+	return t.archived.history(ctx, b, after, limit)
 }
 
 func (t *twoTiers) content(ctx context.Context, b *beginning, m *Message) (time.Time, error) {
@@ -232,13 +232,13 @@ func (t *twoTiers) content(ctx context.Context, b *beginning, m *Message) (time.
 			return now, err
 		}
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return time.Time{}, err
 	}
-	if err := t.old.rest.checkErased(b); err != nil {
+	if err := t.archived.rest.checkErased(b); err != nil {
 		return time.Time{}, err
 	}
-	return t.old.content(ctx, b, m)
+	return t.archived.content(ctx, b, m)
 }
 
 func (t *twoTiers) familyEvents(ctx context.Context, list []beginning, limit int) (rows []familyEvent, err error) {
@@ -257,7 +257,7 @@ func (t *twoTiers) familyEvents(ctx context.Context, list []beginning, limit int
 			continue
 		}
 		if archived {
-			if from, err = t.old, t.need(); err != nil {
+			if from, err = t.archived, t.requireArchive(); err != nil {
 				return nil, err
 			}
 		}
@@ -280,54 +280,54 @@ func (t *twoTiers) copies(
 	if !slices.ContainsFunc(routes, func(r route) bool { return t.isOld(r.parent) }) {
 		return t.liveLog.copies(ctx, routes, known, after, limit)
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return nil, err
 	}
-	return t.old.copies(ctx, routes, known, after, limit)
+	return t.archived.copies(ctx, routes, known, after, limit)
 }
 
 func (t *twoTiers) pauses(ctx context.Context, list []beginning) ([][]pause, error) {
 	pauses, err := t.liveLog.pauses(ctx, list)
-	if err != nil || !slices.ContainsFunc(list, func(b beginning) bool { return t.isOld(b.ID) }) && t.old == nil {
+	if err != nil || !slices.ContainsFunc(list, func(b beginning) bool { return t.isOld(b.ID) }) && t.archived == nil {
 		return pauses, err
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return nil, err
 	}
-	earlier, err := t.old.pauses(ctx, list)
+	earlier, err := t.archived.pauses(ctx, list)
 	for n := range earlier {
-		if c, _ := t.old.archive.Channel(list[n].Channel, list[n].Position); c.Deleted == 0 || c.Deleted >= list[n].Position {
+		if c, _ := t.archived.archive.Channel(list[n].Channel, list[n].Position); c.Deleted == 0 || c.Deleted >= list[n].Position {
 			pauses[n] = append(earlier[n], pauses[n]...)
 		}
 	}
 	return pauses, err
 }
 
-func (t *twoTiers) findRange(ctx context.Context, f *EventsFilter) (reach, error) {
-	if f.From >= t.border || t.border == 1 {
+func (t *twoTiers) findRange(ctx context.Context, f *EventsFilter) (positionRange, error) {
+	if f.From >= t.logBegin || t.logBegin == 1 {
 		return t.liveLog.findRange(ctx, f)
 	}
-	var all reach
-	first := t.border // the first event of the log
-	if f.To == 0 || f.To >= t.border {
+	var all positionRange
+	first := t.logBegin // the first event of the log
+	if f.To == 0 || f.To >= t.logBegin {
 		recent := *f
 		recent.From = 0
 		var err error
 		if all, err = t.liveLog.findRange(ctx, &recent); err != nil {
 			return all, err
 		}
-		if first, err = t.q.firstSince(ctx, time.Time{}, t.border, all.high+1); err != nil || all.low > first {
+		if first, err = t.q.firstSince(ctx, time.Time{}, t.logBegin, all.high+1); err != nil || all.low > first {
 			return all, err
 		}
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return all, err
 	}
-	old, err := t.old.findRange(ctx, f)
+	old, err := t.archived.findRange(ctx, f)
 	if all.high < first { // the range ends before the log begins
 		return old, err
 	}
-	if old.low <= t.old.end {
+	if old.low <= t.archived.end {
 		all.low = old.low
 	}
 	return all, err
@@ -350,36 +350,36 @@ limit $6`
 // orphansIn returns the newest copy events in a log range whose original messages have been dropped from the log, so
 // that the regular search (findSQL) misses them. It also returns the lowest position down to which the list is
 // complete.
-func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p piece) (orphans []Event, low eventstore.Position, err error) {
+func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p searchRange) (orphans []Event, low eventstore.Position, err error) {
 	if p.indexed && f.DedupID != "" { // scan instead: the dedup ID left the index when the original was dropped
 		p.indexed = false
-		if p.reach, err = t.q.narrow(ctx, p.reach, true); err != nil {
+		if p.positionRange, err = t.q.narrow(ctx, p.positionRange, true); err != nil {
 			return nil, 0, err
 		}
 	}
 	within, likely := p.toRead()
 	settings := &pgx.Batch{}
 	settings.Queue(customPlanSQL)
-	orphans, err = plannedIn(ctx, t.q.pool, settings, scanEvent, orphansSQL, within.low, within.high, t.border, int32s(f.Channels), likely, MaxLimit)
+	orphans, err = plannedIn(ctx, t.q.pool, settings, scanEvent, orphansSQL, within.low, within.high, t.logBegin, int32s(f.Channels), likely, MaxLimit)
 	if len(orphans) == MaxLimit {
 		p.low = orphans[MaxLimit-1].Position
 	}
 	return orphans, p.low, err
 }
 
-func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all reach, limit int) ([]hit, eventstore.Position, error) {
-	if all.high < t.border {
-		if err := t.need(); err != nil {
+func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]hit, eventstore.Position, error) {
+	if all.high < t.logBegin {
+		if err := t.requireArchive(); err != nil {
 			return nil, 0, err
 		}
-		return t.old.findHits(ctx, f, all, limit)
+		return t.archived.findHits(ctx, f, all, limit)
 	}
-	p, err := t.findPiece(ctx, f, reach{max(all.low, t.border), all.high}, limit)
+	p, err := t.findInRange(ctx, f, positionRange{max(all.low, t.logBegin), all.high}, limit)
 	if err != nil {
 		return nil, 0, err
 	}
 	hits, err := t.hitsIn(ctx, f, p)
-	if err != nil || t.border == 1 {
+	if err != nil || t.logBegin == 1 {
 		return hits, p.low, err
 	}
 	orphans, low, err := t.orphansIn(ctx, f, p)
@@ -387,10 +387,10 @@ func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all reach, limit
 	if err != nil || len(orphans) == 0 {
 		return hits, low, err
 	}
-	if err := t.need(); err != nil {
+	if err := t.requireArchive(); err != nil {
 		return nil, 0, err
 	}
-	m, err := t.old.matcher(ctx, f)
+	m, err := t.archived.matcher(ctx, f)
 	for i := 0; err == nil && i < len(orphans); i++ {
 		var more []hit
 		more, err = m.hits(ctx, &orphans[i])

@@ -80,8 +80,8 @@ where c.name = $1
 order by c.epoch desc, c.id desc
 limit 1`
 
-// place fills in the current state of a message's channel, if the catalog has the channel.
-func (r *recentLog) place(ctx context.Context, b *beginning) (known bool, err error) {
+// fillChannelState fills in the current state of a message's channel, if the catalog has the channel.
+func (r *recentLog) fillChannelState(ctx context.Context, b *beginning) (known bool, err error) {
 	if err := r.checkErased(b); err != nil && b.archived {
 		return false, err
 	}

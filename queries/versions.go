@@ -200,7 +200,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 		return nil, "", channelNotFound(stream)
 	}
 	limit, limitErr := checkLimit(limit)
-	from, err := parseMark(keysPrefix, cursor)
+	from, err := parseKeysetCursor(keysPrefix, cursor)
 	if err := errors.Join(limitErr, err); err != nil {
 		return nil, "", err
 	}
@@ -213,7 +213,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 	}
 	keys, err = plannedOnce(ctx, q.pool, scan, keysSQL, stream, from.text, limit, pageBytes)
 	if following != nil {
-		next = mark{text: *following}.cursor(keysPrefix)
+		next = keysetCursor{text: *following}.cursor(keysPrefix)
 	}
 	return keys, next, wrap(err, "list the keys of stream %q", stream)
 }

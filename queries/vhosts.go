@@ -31,7 +31,7 @@ func scanVHost(row pgx.CollectableRow) (v VHost, err error) {
 }
 
 func vhostSpec(v VHost) (string, spec.VHostSpec) {
-	v.DefaultQueueType = unless(v.DefaultQueueType, "classic")
+	v.DefaultQueueType = omitDefault(v.DefaultQueueType, "classic")
 	return v.Name, v.VHostSpec
 }
 

@@ -10,19 +10,19 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// waitersEvery is how often a broker with unflushed auto-commits checks whether a client of another broker, or a SQL
+// waitersInterval is how often a broker with unflushed auto-commits checks whether a client of another broker, or a SQL
 // caller, is waiting for a point.
-const waitersEvery = 25 * time.Millisecond
+const waitersInterval = 25 * time.Millisecond
 
 // autoCommit makes the subscriber's acks count as commits. Run stores them once a second, and when the subscription ends.
 func (s *Subscription) autoCommit() {
-	s.member.auto.Store(true)
+	s.member.autoCommit.Store(true)
 	s.member.progressed()
 }
 
 // handledUpTo returns the offset to which acks allow a partition's cursor to advance. Once all deliveries are acked,
 // that includes messages that were skipped for this subscriber. The caller holds mu.
-func (s *Subscription) handledUpTo(sh *share) eventstore.Offset {
+func (s *Subscription) handledUpTo(sh *assignedPartition) eventstore.Offset {
 	read := max(sh.from, s.next)
 	if max(sh.acked, sh.committed) >= sh.sent {
 		return read
@@ -32,7 +32,7 @@ func (s *Subscription) handledUpTo(sh *share) eventstore.Offset {
 
 // progressed signals that the member may have auto-commits to flush.
 func (m *membership) progressed() {
-	if m != nil && m.auto.Load() {
+	if m != nil && m.autoCommit.Load() {
 		signal(m.points.progress)
 	}
 }
@@ -74,12 +74,12 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 	)
 	p.mu.Lock()
 	for m := range p.members {
-		if match(m) && m.auto.Load() {
+		if match(m) && m.autoCommit.Load() {
 			members = append(members, m)
 		}
 	}
 	for m, last := range p.leaving {
-		if match(m) && m.auto.Load() {
+		if match(m) && m.autoCommit.Load() {
 			for _, one := range last {
 				owners[one] = m
 			}
@@ -96,14 +96,14 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 	if len(owners) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, tendWithin)
+	ctx, cancel := context.WithTimeout(ctx, maintenanceTimeout)
 	defer cancel()
 	stored, err := p.commits.store(ctx, slices.Collect(maps.Keys(owners)))
 	if err != nil {
 		p.logger.Debug("store automatic commits early", "error", err)
 	}
 	for _, one := range stored {
-		owners[one].stored(one)
+		owners[one].applyCommit(one)
 	}
 }
 
@@ -111,24 +111,24 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 // same cursor row, so it briefly retries commits that find it locked. Otherwise their messages would be redelivered to
 // the next reader.
 func (c *committer) store(ctx context.Context, batch []*commit) (stored []*commit, err error) {
-	for pause := busyAgain; ; pause *= 2 {
+	for pause := minBusyBackoff; ; pause *= 2 {
 		verdicts, err := c.settle(ctx, batch)
 		var busy []*commit
 		for _, v := range verdicts {
 			if one := batch[v.Item-1]; v.Code == "" {
 				stored = append(stored, one)
-			} else if v.Code == eventstore.Busy && one.last != nothing {
+			} else if v.Code == eventstore.Busy && one.last != renewOnly {
 				busy = append(busy, one)
 			}
 		}
-		if batch = busy; len(batch) == 0 || pause > tendGap || !supervise.Sleep(ctx, pause) {
+		if batch = busy; len(batch) == 0 || pause > minPollInterval || !supervise.Sleep(ctx, pause) {
 			return stored, err
 		}
 	}
 }
 
-// stored applies a commit to the member's state ahead of the next poll, so that it is not repeated.
-func (m *membership) stored(c *commit) {
+// applyCommit applies a commit to the member's state ahead of the next poll, so that it is not repeated.
+func (m *membership) applyCommit(c *commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if l, ok := m.leases[c.partition]; ok && l.id == c.lease {
@@ -152,14 +152,14 @@ func (p *Points) serveWaiters(ctx context.Context) {
 		case <-p.progress:
 		}
 		for until := time.Now().Add(maintenanceInterval); time.Now().Before(until); {
-			asking, cancel := context.WithTimeout(ctx, tendWithin)
+			asking, cancel := context.WithTimeout(ctx, maintenanceTimeout)
 			waits, err := queryOne[int64](asking, p.pool, waitsSQL)
 			cancel()
 			if err == nil && waits != seen { // errors are ignored here, because Run reports database outages
 				seen = waits
 				p.flush(ctx, func(*membership) bool { return true })
 			}
-			if !supervise.Sleep(ctx, waitersEvery) {
+			if !supervise.Sleep(ctx, waitersInterval) {
 				return
 			}
 		}

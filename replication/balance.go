@@ -9,13 +9,13 @@ import (
 	"leat/eventstore"
 )
 
-// keptFor is how long a free partition is reserved for members that have few partitions.
-const keptFor = 2 * maintenanceInterval
+// partitionReservation is how long a free partition is reserved for members that have few partitions.
+const partitionReservation = 2 * maintenanceInterval
 
-// wants returns the partitions that a group member should take, or request from their owners, to balance the group.
+// partitionsToTake returns the partitions that a group member should take, or request from their owners, to balance the group.
 // Members claim partitions for themselves, because any other member may be dead. The newest lease of the most loaded
 // members moves first, so that a member that stood in for a slow one keeps its original partitions.
-func wants(member eventstore.Position, cursors []cursorState) (wanted []cursorState) {
+func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted []cursorState) {
 	cursors = slices.Clone(cursors)
 	held := map[eventstore.Position]int{member: 0}
 	for i, c := range cursors {
@@ -31,7 +31,7 @@ func wants(member eventstore.Position, cursors []cursorState) (wanted []cursorSt
 		share = 1 // leave free partitions for members that own none, and so are not visible here
 	}
 	for i, c := range cursors {
-		if c.reader() == 0 && (held[member] < share || c.Left < -keptFor) {
+		if c.reader() == 0 && (held[member] < share || c.Left < -partitionReservation) {
 			held[member]++
 			cursors[i].Successor = member
 		}
@@ -138,6 +138,6 @@ func (p *Points) release(ctx context.Context, members, leaving []*membership) er
 	if len(channels) == 0 {
 		return nil
 	}
-	_, err := p.pool.Exec(ctx, releaseCursorsSQL, channels, points, joins, partitions, keptFor)
+	_, err := p.pool.Exec(ctx, releaseCursorsSQL, channels, points, joins, partitions, partitionReservation)
 	return eventstore.FromPg(err)
 }

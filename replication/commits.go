@@ -16,18 +16,18 @@ import (
 const (
 	// everyPartition is the partition number of a commit for all partitions.
 	everyPartition = -1
-	// nothing is the offset of a commit that only renews a lease.
-	nothing eventstore.Offset = -1
+	// renewOnly is the offset of a commit that only renews a lease.
+	renewOnly eventstore.Offset = -1
 	// flushRows is the maximum number of commits per transaction.
 	flushRows = 10_000
-	// flushWithin is the timeout of one flush attempt.
-	flushWithin = 10 * time.Second
-	gatherFor   = 10 * time.Millisecond // pause after a flush with several callers, because frequent flushes slow publishers down
-	gatherFirst = 2 * time.Millisecond  // how long the first commit after a quiet period waits for others to join its batch
-	flushAgain  = 20 * time.Millisecond // initial backoff after a failed flush; doubles up to flushRarely
-	flushRarely = time.Second
-	busyAgain   = 5 * time.Millisecond // initial backoff while another transaction locks the cursor; doubles up to busyRarely
-	busyRarely  = 200 * time.Millisecond
+	// flushTimeout is the timeout of one flush attempt.
+	flushTimeout    = 10 * time.Second
+	flushPause      = 10 * time.Millisecond // pause after a flush with several callers, because frequent flushes slow publishers down
+	firstFlushDelay = 2 * time.Millisecond  // how long the first commit after a quiet period waits for others to join its batch
+	minFlushBackoff = 20 * time.Millisecond // initial backoff after a failed flush; doubles up to maxFlushBackoff
+	maxFlushBackoff = time.Second
+	minBusyBackoff  = 5 * time.Millisecond // initial backoff while another transaction locks the cursor; doubles up to maxBusyBackoff
+	maxBusyBackoff  = 200 * time.Millisecond
 )
 
 // committer merges the commits of many callers: while one flush is running, new commits
@@ -96,10 +96,10 @@ func (c *committer) enqueue(commits ...*commit) {
 // flushAll flushes until the queue is empty.
 func (c *committer) flushAll() {
 	var batch []*commit
-	task := supervise.Task{Name: "commit points", Logger: c.logger, Backoff: supervise.Backoff{Min: flushAgain, Max: flushRarely}}
-	delay := flushAgain
+	task := supervise.Task{Name: "commit points", Logger: c.logger, Backoff: supervise.Backoff{Min: minFlushBackoff, Max: maxFlushBackoff}}
+	delay := minFlushBackoff
 	if c.shared {
-		<-time.After(gatherFirst)
+		<-time.After(firstFlushDelay)
 	}
 	for {
 		if batch = c.fill(batch); len(batch) == 0 {
@@ -109,10 +109,10 @@ func (c *committer) flushAll() {
 		switch {
 		case err == nil:
 			if c.shared = len(batch) > 1; c.shared {
-				<-time.After(gatherFor)
+				<-time.After(flushPause)
 			}
 			task.Report(nil)
-			batch, delay = nil, flushAgain
+			batch, delay = nil, minFlushBackoff
 		case temporary(err):
 			task.Report(err)
 			pause(batch, delay)
@@ -199,20 +199,20 @@ func (c *committer) flushEach(batch []*commit, err error) (again []*commit) {
 // flush commits a batch in one transaction and returns the results to the callers. Commits whose cursors are locked by
 // other transactions are requeued.
 func (c *committer) flush(batch []*commit) error {
-	ctx, cancel := context.WithTimeout(context.Background(), flushWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
 	verdicts, err := c.settle(ctx, batch)
 	if err != nil {
 		return err
 	}
 	var busy []*commit
-	pause := busyRarely
+	pause := maxBusyBackoff
 	for _, v := range verdicts {
 		one := batch[v.Item-1]
 		switch v.Code {
 		case eventstore.Busy:
 			busy = append(busy, one)
-			one.pause = supervise.Backoff{Min: busyAgain, Max: busyRarely}.Next(one.pause)
+			one.pause = supervise.Backoff{Min: minBusyBackoff, Max: maxBusyBackoff}.Next(one.pause)
 			pause = min(pause, one.pause)
 			continue
 		case "":
@@ -231,8 +231,8 @@ const commitPointsSQL = `-- replication.commitPoints
 select c.item, c.code, coalesce(c.epoch, 0), coalesce(c.resume, 0)
 from leat_core.commit_points($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) c`
 
-// verdict is the result of one commit.
-type verdict struct {
+// commitResult is the result of one commit.
+type commitResult struct {
 	Item   int
 	Code   eventstore.Code // "": committed; busy: not decided yet
 	Epoch  eventstore.Position
@@ -242,24 +242,24 @@ type verdict struct {
 // settle runs the statement for a batch of commits. The parameters have Go types that pgx
 // can encode without describing the statement, because a transaction pooler may not allow
 // the description.
-func (c *committer) settle(ctx context.Context, batch []*commit) ([]verdict, error) {
+func (c *committer) settle(ctx context.Context, batch []*commit) ([]commitResult, error) {
 	n := len(batch)
 	channels, points, partitions := make([]int32, n), make([]string, n), make([]int16, n)
 	lasts, epochs, leases, actors := make([]*int64, n), make([]*int64, n), make([]*int64, n), make([]*string, n)
 	generations, floors, readers := make([]*int64, n), make([]int64, n), make([]*int64, n)
 	for i, one := range batch {
-		generations[i], floors[i], readers[i] = optional(int64(one.generation)), int64(one.floor), optional(int64(one.reader))
+		generations[i], floors[i], readers[i] = nullIfZero(int64(one.generation)), int64(one.floor), nullIfZero(int64(one.reader))
 		channels[i], points[i], partitions[i] = int32(one.channel), one.point, int16(one.partition)
-		epochs[i], leases[i], actors[i] = optional(int64(one.epoch)), optional(int64(one.lease)), optional(one.actor)
-		if one.last != nothing {
+		epochs[i], leases[i], actors[i] = nullIfZero(int64(one.epoch)), nullIfZero(int64(one.lease)), nullIfZero(one.actor)
+		if one.last != renewOnly {
 			lasts[i] = new(int64(one.last))
 		}
 	}
-	return queryStructs[verdict](ctx, c.pool, commitPointsSQL, channels, points, partitions, lasts, epochs, leases, actors, leaseTime, generations, floors, readers)
+	return queryStructs[commitResult](ctx, c.pool, commitPointsSQL, channels, points, partitions, lasts, epochs, leases, actors, leaseTime, generations, floors, readers)
 }
 
-// optional returns nil for a zero value, which PostgreSQL gets as null.
-func optional[T comparable](v T) *T {
+// nullIfZero returns nil for a zero value, which PostgreSQL gets as null.
+func nullIfZero[T comparable](v T) *T {
 	var zero T
 	if v == zero {
 		return nil
@@ -268,7 +268,7 @@ func optional[T comparable](v T) *T {
 }
 
 // refusal returns the error for a refused commit.
-func (c *commit) refusal(v verdict) error {
+func (c *commit) refusal(v commitResult) error {
 	e := eventstore.NewError(v.Code, "%s", "")
 	resume := &eventstore.StreamPosition{Epoch: v.Epoch, Offset: v.Resume}
 	switch v.Code {

@@ -61,8 +61,8 @@ type row struct {
 	copies      int                  // number of routed copies that this log row holds; -1 if it holds a published message
 }
 
-// pass copies the row's content and gives it to the receiver.
-func (r *row) pass(to receiver) {
+// sendTo copies the row's content and gives it to the receiver.
+func (r *row) sendTo(to receiver) {
 	if r.copies >= 0 {
 		to.Batch(r.channel, r.offset, r.copies)
 		return

@@ -61,7 +61,7 @@ func (m Member) Next() (map[int]eventstore.Offset, error) {
 		next[p], m.by[p] = l.next, l.id
 	}
 	if err == nil {
-		m.reading(held)
+		m.setReading(held)
 	}
 	return next, err
 }
@@ -137,7 +137,7 @@ func (s *Subscription) Crash() {
 func Paused(s *Subscription) bool { return s.member.pausedFor() != "" }
 
 // Tend runs one iteration of Run's maintenance loop.
-func (p *Points) Tend(ctx context.Context) error { return p.tend(ctx, true) }
+func (p *Points) Tend(ctx context.Context) error { return p.maintainLeases(ctx, true) }
 
 // ServeWaiters exports serveWaiters.
 func (p *Points) ServeWaiters(ctx context.Context) { p.serveWaiters(ctx) }

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	pageBytes = 4 << 20
-	leastPage = 64 << 10 // minimum page size in bytes, even under memory pressure
+	pageBytes    = 4 << 20
+	minPageBytes = 64 << 10 // minimum page size in bytes, even under memory pressure
 )
 
-// fetched is the result of reading a page.
-type fetched struct {
+// pageResult is the result of reading a page.
+type pageResult struct {
 	page       streamlog.Page
 	cursor     streamlog.Cursor // where the next page starts
 	generation int              // the hub's generation before the read, to detect a possible failover during it
@@ -59,7 +59,7 @@ func (s *Subscription) turnPage() error {
 		s.page, s.cursor = nil, streamlog.Cursor{Channel: s.stream.channel, Next: next}
 		return nil
 	}
-	s.ring.apply(func() { s.ring.note(markOfPage(result.page), result.generation) })
+	s.ring.apply(func() { s.ring.note(deliveredRowOfPage(result.page), result.generation) })
 	if base := s.ring.span().base; s.cursor.Next < base && s.hub.pageLimit() == pageBytes {
 		s.read(base)
 	}
@@ -68,7 +68,7 @@ func (s *Subscription) turnPage() error {
 
 // release subtracts the bytes of a page that the subscription no longer holds. The caller holds mu.
 func (s *Subscription) release(bytes int) {
-	if !s.over {
+	if !s.closeCalled {
 		s.held -= bytes
 		s.hub.pagesBytes.Add(-int64(bytes))
 	}
@@ -78,7 +78,7 @@ func (s *Subscription) release(bytes int) {
 // pages.
 func (h *Hub) pageLimit() int {
 	left := (h.config.PagesBytes - int(h.pagesBytes.Load())) / 4
-	return max(leastPage, min(left, pageBytes))
+	return max(minPageBytes, min(left, pageBytes))
 }
 
 // fetch reads a page. It retries until the database responds and the rows are visible.
@@ -93,7 +93,7 @@ func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below even
 		}
 		switch {
 		case err == nil && len(p.Messages) > 0:
-			s.arrive(&fetched{page: p, cursor: c, generation: generation})
+			s.receivePage(&pageResult{page: p, cursor: c, generation: generation})
 			return
 		case err == nil:
 			pause = unseenBackoff.Next(pause)
@@ -101,7 +101,7 @@ func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below even
 			pause = retryBackoff.Next(pause)
 			s.hub.config.Logger.Debug("read for a subscriber", "stream", s.stream.name, "error", err)
 		default:
-			s.arrive(&fetched{err: err})
+			s.receivePage(&pageResult{err: err})
 			return
 		}
 		supervise.Sleep(ctx, pause)
@@ -122,7 +122,7 @@ func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below 
 	case s.hub.readers <- struct{}{}:
 	}
 	defer func() { <-s.hub.readers }()
-	ctx, cancel := context.WithTimeout(ctx, readWithin)
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	from := c.Next
 	p, err := readPage(ctx, s.hub.config.Pool, c, below, s.hub.pageLimit())
@@ -131,7 +131,7 @@ func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below 
 	}
 	first := p.First
 	if first == nil { // There are no rows, or there is no stream.
-		state, err := streamByID(ctx, s.hub.config.Pool, s.stream.name, s.stream.channel, mark{})
+		state, err := streamByID(ctx, s.hub.config.Pool, s.stream.name, s.stream.channel, deliveredRow{})
 		if err != nil {
 			return streamlog.Page{}, err
 		}
@@ -153,10 +153,10 @@ func readPage(ctx context.Context, pool *pgxpool.Pool, c *streamlog.Cursor, belo
 	return c.Read(ctx, conn.Conn(), below, bytes)
 }
 
-// arrive hands the result of a page read to Subscription.Next.
-func (s *Subscription) arrive(result *fetched) {
+// receivePage hands the result of a page read to Subscription.Next.
+func (s *Subscription) receivePage(result *pageResult) {
 	s.mu.Lock()
-	if !s.over {
+	if !s.closeCalled {
 		s.result = result
 		s.held += result.page.Bytes
 		s.hub.pagesBytes.Add(int64(result.page.Bytes))

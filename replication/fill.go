@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// watchEvery is how often the hub polls the database for its subscribed streams: whether they still exist, and
+	// watchInterval is how often the hub polls the database for its subscribed streams: whether they still exist, and
 	// their first and end offsets.
-	watchEvery = time.Second
+	watchInterval = time.Second
 )
 
 var (
@@ -36,7 +36,7 @@ func (h *Hub) Poke(channels ...eventstore.ChannelID) {
 	}
 	h.mu.Unlock()
 	if some {
-		signal(h.rounds)
+		signal(h.pollNow)
 	}
 }
 
@@ -49,7 +49,7 @@ func (h *Hub) Closed(channel eventstore.ChannelID) {
 	}
 	h.mu.Unlock()
 	if read {
-		signal(h.rounds)
+		signal(h.pollNow)
 	}
 }
 
@@ -63,7 +63,7 @@ func signal(c chan struct{}) {
 // watch polls the streams' state every second (or at the notifier's interval), and after each Poke.
 func (h *Hub) watch(ctx context.Context) error {
 	for last := time.Now(); ; {
-		every := watchEvery
+		every := watchInterval
 		if _, live := h.now(); !live && h.config.Notifier != nil {
 			every = h.config.Notifier.LookEvery()
 		}
@@ -71,14 +71,14 @@ func (h *Hub) watch(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(time.Until(last.Add(every))):
-		case <-h.rounds:
+		case <-h.pollNow:
 		}
 		all := time.Since(last) >= every
 		if all {
 			last = time.Now()
 		}
 		asking, cancel := context.WithTimeout(ctx, pollTimeout)
-		err := h.look(asking, h.due(all, all && every == watchEvery && !h.scan.Due(asking, h.config.Pool, h.ringCount())))
+		err := h.pollStreams(asking, h.due(all, all && every == watchInterval && !h.scan.Due(asking, h.config.Pool, h.ringCount())))
 		cancel()
 		if err != nil && ctx.Err() == nil {
 			h.config.Logger.Debug("look where streams end", "error", err) // the next poll retries
@@ -99,7 +99,7 @@ func (h *Hub) due(all, still bool) (channels []int32) {
 	defer h.mu.Unlock()
 	if all || h.pokedAll {
 		for id, r := range h.rings {
-			if !still || h.pokedAll || h.poked[id] || !r.agreed || r.agreedIn != h.generation {
+			if !still || h.pokedAll || h.poked[id] || !r.agreed || r.checkedGeneration != h.generation {
 				channels = append(channels, int32(id))
 			}
 		}
@@ -113,13 +113,13 @@ func (h *Hub) due(all, still bool) (channels []int32) {
 	return channels
 }
 
-// look queries the state of streams, and updates their ring buffers.
-func (h *Hub) look(ctx context.Context, channels []int32) error {
+// pollStreams queries the state of streams, and updates their ring buffers.
+func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 	if len(channels) == 0 {
 		return nil
 	}
 	generation, live := h.now()
-	rings, marks := make([]*ring, len(channels)), make([]mark, len(channels))
+	rings, marks := make([]*ring, len(channels)), make([]deliveredRow, len(channels))
 	for i, id := range channels {
 		if r := h.ringOf(eventstore.ChannelID(id)); r != nil {
 			rings[i], marks[i], r.agreed = r, r.marked(), false
@@ -142,21 +142,21 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 			continue
 		}
 		s, m := byChannel[r.channel], marks[i] // zero state if a restore has removed the stream
-		if r.outlived(s) {
+		if r.epochIsStale(s) {
 			if err := h.restored(ctx, r); err != nil {
 				return err
 			}
 			continue
 		}
-		if s.lacks(m) {
-			h.replaced(ctx, r, s, m)
+		if s.lostDelivered(m) {
+			h.failReplaced(ctx, r, s, m)
 			continue
 		}
-		h.tell(r, s, m, generation, live)
+		h.applyState(r, s, m, generation, live)
 		r.mu.RLock()
-		r.agreed, r.agreedIn = r.end == s.end && s.confirms(m), generation
+		r.agreed, r.checkedGeneration = r.end == s.end && s.hasAllDelivered(m), generation
 		r.mu.RUnlock()
-		if r.lacks(s.end, time.Now(), h.config.LostAfter) {
+		if r.invisibleTooLong(s.end, time.Now(), h.config.LostAfter) {
 			if err := h.settle(ctx, r, s); err != nil {
 				return err
 			}
@@ -226,42 +226,42 @@ func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
 	if err != nil {
 		return err
 	}
-	if r.outlived(state) {
+	if r.epochIsStale(state) {
 		if err := h.restored(ctx, r); err != nil {
 			return err
 		}
-		return r.over()
+		return r.endError()
 	}
-	if state.lacks(of) {
-		h.replaced(ctx, r, state, of)
-		return r.over()
+	if state.lostDelivered(of) {
+		h.failReplaced(ctx, r, state, of)
+		return r.endError()
 	}
-	h.tell(r, state, of, generation, live)
+	h.applyState(r, state, of, generation, live)
 	return nil
 }
 
-// tell updates a ring buffer with a stream state polled from the database. While the WAL tail is live, it is the tail
+// applyState updates a ring buffer with a stream state polled from the database. While the WAL tail is live, it is the tail
 // that advances the buffer's end offset. The polled end offset is then used only once, to cover commits from before the
 // tail started, or when the buffer lags for two polls in a row, which indicates a faulty tail. The buffer is marked as
 // synced for this hub generation only if the log still has the row it last delivered.
-func (h *Hub) tell(r *ring, s streamState, m mark, generation int, live bool) {
-	if err := s.gone(); err != nil {
+func (h *Hub) applyState(r *ring, s streamState, m deliveredRow, generation int, live bool) {
+	if err := s.goneError(); err != nil {
 		r.fail(err)
 		return
 	}
 	r.apply(func() {
 		r.first = max(r.first, s.first)
 		r.closed, r.final = s.closed, s.end
-		late := r.late && r.end < s.end
-		r.late = r.end < s.end
+		late := r.lagging && r.end < s.end
+		r.lagging = r.end < s.end
 		if !live || r.synced < generation || late {
 			r.extend(s.end)
 		}
-		if s.confirms(m) {
+		if s.hasAllDelivered(m) {
 			r.synced = max(r.synced, generation)
 		}
 	})
-	if r.holes() {
+	if r.hasHoles() {
 		h.schedule(r)
 	}
 }
@@ -315,7 +315,7 @@ func (h *Hub) release(r *ring) {
 	h.mu.Lock()
 	r.queued = false
 	h.mu.Unlock()
-	if r.holes() {
+	if r.hasHoles() {
 		h.schedule(r)
 	}
 }
@@ -323,13 +323,13 @@ func (h *Hub) release(r *ring) {
 // fill reads one page of a ring's missing messages. It returns the pause before the next
 // page.
 func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
-	from, to, before := r.hole()
+	from, to, before := r.firstHole()
 	if from == to {
 		return 0
 	}
 	c := streamlog.Cursor{Channel: r.channel, Next: from}
 	c.After(before)
-	reading, cancel := context.WithTimeout(ctx, readWithin)
+	reading, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	generation, _ := h.now()
 	if err := h.sync(reading, r, ""); err != nil || !r.isSynced(generation) {
@@ -349,11 +349,11 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 		r.backoff = 0
 		r.apply(func() {
 			r.put(p.Messages)
-			r.note(markOfPage(p), generation)
+			r.note(deliveredRowOfPage(p), generation)
 		})
 	}
 	return r.backoff
 }
 
-// readWithin is the timeout for reading a page.
-const readWithin = 30 * time.Second
+// readTimeout is the timeout for reading a page.
+const readTimeout = 30 * time.Second

@@ -13,12 +13,12 @@ import (
 
 const (
 	maintenanceInterval = time.Second           // polling interval for changes made by other brokers
-	tendGap             = 20 * time.Millisecond // minimum interval between polls
+	minPollInterval     = 20 * time.Millisecond // minimum interval between polls
 	leaseTime           = 10 * time.Second      // how long a member keeps a partition after it has renewed its lease
 	renewBelow          = 7 * time.Second       // a lease is renewed when less than this remains
 	leaseMargin         = 4 * time.Second       // a member stops reading this long before the end of its lease
-	tendWithin          = 5 * time.Second       // timeout of one iteration of Run's maintenance loop
-	leaveWithin         = 2 * time.Second       // timeout for releasing partitions at shutdown
+	maintenanceTimeout  = 5 * time.Second       // timeout of one iteration of Run's maintenance loop
+	leaveTimeout        = 2 * time.Second       // timeout for releasing partitions at shutdown
 	fnvOffset           = 14695981039346656037  // FNV-1a, 64 bits
 	fnvPrime            = 1099511628211         //
 )
@@ -54,25 +54,25 @@ func (p *Points) Run(ctx context.Context) error {
 			move = true
 		case <-p.wake:
 		}
-		if err := p.tend(ctx, move); ctx.Err() == nil {
+		if err := p.maintainLeases(ctx, move); ctx.Err() == nil {
 			task.Report(err)
 		}
-		supervise.Sleep(ctx, tendGap)
+		supervise.Sleep(ctx, minPollInterval)
 	}
 }
 
 // releaseAll gives up the partitions of members that have left.
 func (p *Points) releaseAll(ctx context.Context) error {
-	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveWithin)
+	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
 	for _, gone := p.readers(); len(gone) > 0; _, gone = p.readers() {
-		if err := p.tend(leaving, false); err != nil {
+		if err := p.maintainLeases(leaving, false); err != nil {
 			p.logger.Warn("release replication points at the end: other brokers get them in a few seconds", "error", err)
 			return nil
 		}
 		select {
 		case <-leaving.Done():
-		case <-time.After(tendGap):
+		case <-time.After(minPollInterval):
 		}
 	}
 	return nil
@@ -92,7 +92,7 @@ func (p *Points) readers() (members, leaving []*membership) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for m := range p.members {
-		if !m.over() {
+		if !m.hasEnded() {
 			members = append(members, m)
 		}
 	}
@@ -102,13 +102,13 @@ func (p *Points) readers() (members, leaving []*membership) {
 	return members, leaving
 }
 
-// tend renews leases, releases the partitions that other members wait for, and reloads the partition assignment. With
+// maintainLeases renews leases, releases the partitions that other members wait for, and reloads the partition assignment. With
 // move, it also advances the cursors of partitions without messages.
-func (p *Points) tend(ctx context.Context, move bool) error {
-	tending, cancel := context.WithTimeout(ctx, tendWithin)
+func (p *Points) maintainLeases(ctx context.Context, move bool) error {
+	tending, cancel := context.WithTimeout(ctx, maintenanceTimeout)
 	defer cancel()
 	members, leaving := p.readers()
-	beaten, renewed, released := p.beat(tending, members), p.renew(tending, members, leaving, move), leaving
+	beaten, renewed, released := p.heartbeat(tending, members), p.renew(tending, members, leaving, move), leaving
 	if renewed != nil {
 		released = nil // departed members keep their leases until their final commits are stored
 	}
@@ -118,7 +118,7 @@ func (p *Points) tend(ctx context.Context, move bool) error {
 	} else if p.stillIdle(tending, members) {
 		return nil
 	}
-	return errors.Join(err, p.look(tending, members, leaving))
+	return errors.Join(err, p.refreshMembers(tending, members, leaving))
 }
 
 // renew renews the leases that are too close to expiry for the shared heartbeat, and advances cursors.
@@ -186,8 +186,8 @@ type cursorState struct {
 	Successor  eventstore.Position // the number of the member that waits for the partition
 }
 
-// look updates the members with the state of their points in the database.
-func (p *Points) look(ctx context.Context, members, leaving []*membership) error {
+// refreshMembers updates the members with the state of their points in the database.
+func (p *Points) refreshMembers(ctx context.Context, members, leaving []*membership) error {
 	readers := slices.Concat(members, leaving)
 	if len(readers) == 0 {
 		return nil
@@ -222,9 +222,9 @@ func (p *Points) look(ctx context.Context, members, leaving []*membership) error
 		p.forget(m, cursors[items[point{m.channel, m.point}]])
 	}
 	for _, m := range members {
-		if wanted := m.see(asked, cursors[items[point{m.channel, m.point}]]); len(wanted) > 0 {
+		if wanted := m.applyCursors(asked, cursors[items[point{m.channel, m.point}]]); len(wanted) > 0 {
 			err = errors.Join(err, p.take(ctx, m, wanted))
-		} else if m.over() {
+		} else if m.hasEnded() {
 			m.leave() // otherwise the broker's heartbeat would keep the ended member's leases alive
 		}
 	}

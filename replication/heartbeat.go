@@ -26,12 +26,12 @@ insert into leat.lease_heartbeats (broker, since, until)
 values ($1, $2, clock_timestamp() + $3::interval)
 on conflict (broker) do update set since = excluded.since, until = excluded.until`
 
-// beat writes this broker's heartbeat if any partition lease needs renewing. One heartbeat extends all leases that are
+// heartbeat writes this broker's heartbeat if any partition lease needs renewing. One heartbeat extends all leases that are
 // marked as idle, so beat first marks those that no recent commit has renewed.
 //
 // It skips a lease with less than leaseMargin left: another member may be taking it, which only a renewal that locks
 // the cursor can detect.
-func (p *Points) beat(ctx context.Context, members []*membership) error {
+func (p *Points) heartbeat(ctx context.Context, members []*membership) error {
 	var (
 		due        bool
 		since      eventstore.Position

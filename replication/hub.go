@@ -65,13 +65,13 @@ const stagedBytes = 1 << 20
 // Hub fans out the messages of streams to all subscriptions of the broker. It is the Sink of a WAL tail, from which it
 // takes each committed message once. Without a tail, it polls the log table every second, and after each Poke.
 type Hub struct {
-	config  HubConfig
-	readers chan struct{} // semaphore for subscriptions that read the log table
-	rounds  chan struct{} // triggers a poll of the database
-	fills   chan struct{} // wakes a worker that loads missing messages into rings
-	reads   reads
-	derive  func() (context.Context, context.CancelFunc) // returns a context that ends with the hub
-	halt    context.CancelFunc
+	config     HubConfig
+	readers    chan struct{} // semaphore for subscriptions that read the log table
+	pollNow    chan struct{} // triggers a poll of the database
+	fills      chan struct{} // wakes a worker that loads missing messages into rings
+	reads      reads
+	newContext func() (context.Context, context.CancelFunc) // returns a context that ends with the hub
+	halt       context.CancelFunc
 
 	ringsBytes atomic.Int64
 	pagesBytes atomic.Int64
@@ -103,15 +103,15 @@ func NewHub(config HubConfig) *Hub {
 	config = config.withDefaults()
 	base, halt := context.WithCancel(context.Background())
 	h := &Hub{
-		derive:  func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
-		halt:    halt,
-		config:  config,
-		readers: make(chan struct{}, config.Readers),
-		rounds:  make(chan struct{}, 1),
-		fills:   make(chan struct{}, 1),
-		rings:   map[eventstore.ChannelID]*ring{},
-		ends:    map[eventstore.ChannelID]eventstore.Offset{},
-		poked:   map[eventstore.ChannelID]bool{},
+		newContext: func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
+		halt:       halt,
+		config:     config,
+		readers:    make(chan struct{}, config.Readers),
+		pollNow:    make(chan struct{}, 1),
+		fills:      make(chan struct{}, 1),
+		rings:      map[eventstore.ChannelID]*ring{},
+		ends:       map[eventstore.ChannelID]eventstore.Offset{},
+		poked:      map[eventstore.ChannelID]bool{},
 
 		deliveries: map[eventstore.ChannelID]*atomic.Int64{},
 	}
@@ -160,14 +160,14 @@ func (h *Hub) allRings() []*ring {
 }
 
 // Live implements Sink.
-func (h *Hub) Live() { h.turn(true) }
+func (h *Hub) Live() { h.tailChanged(true) }
 
 // Interrupted implements Sink.
-func (h *Hub) Interrupted() { h.turn(false) }
+func (h *Hub) Interrupted() { h.tailChanged(false) }
 
-// turn starts a new generation when the WAL tail starts or stops. In each generation, the hub queries the end offsets
+// tailChanged starts a new generation when the WAL tail starts or stops. In each generation, the hub queries the end offsets
 // of its streams again.
-func (h *Hub) turn(live bool) {
+func (h *Hub) tailChanged(live bool) {
 	h.mu.Lock()
 	h.live = live
 	if !live {
@@ -180,14 +180,14 @@ func (h *Hub) turn(live bool) {
 
 // Wants implements Sink.
 func (h *Hub) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
-	return h.heard(channel, end) != nil
+	return h.ringOrRecordEnd(channel, end) != nil
 }
 
 // maxEnds limits the number of unsubscribed streams whose end offsets the hub remembers.
 const maxEnds = 10_000
 
-// heard returns a stream's ring buffer. If the stream has no subscriptions, it only records the end offset.
-func (h *Hub) heard(channel eventstore.ChannelID, end eventstore.Offset) *ring {
+// ringOrRecordEnd returns a stream's ring buffer. If the stream has no subscriptions, it only records the end offset.
+func (h *Hub) ringOrRecordEnd(channel eventstore.ChannelID, end eventstore.Offset) *ring {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r := h.rings[channel]
@@ -202,7 +202,7 @@ func (h *Hub) heard(channel eventstore.ChannelID, end eventstore.Offset) *ring {
 
 // Message implements Sink.
 func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage) {
-	r := h.heard(channel, m.Offset+1)
+	r := h.ringOrRecordEnd(channel, m.Offset+1)
 	if r == nil {
 		return
 	}
@@ -215,7 +215,7 @@ func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage)
 
 // Batch implements Sink.
 func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
-	r := h.heard(channel, first+eventstore.Offset(n))
+	r := h.ringOrRecordEnd(channel, first+eventstore.Offset(n))
 	if r == nil {
 		return
 	}
@@ -247,13 +247,13 @@ func (h *Hub) unstage(r *ring) {
 			r.extend(last.Offset + 1) // only reserve slots, to be loaded once the ring is verified against the table
 		} else {
 			r.put(r.staged)
-			r.note(markOf(last), generation)
+			r.note(deliveredRowOf(last), generation)
 		}
-		r.used = h.flushes
+		r.lastWrite = h.flushes
 		ended = r.err != nil
 	})
 	if ended { // this ring buffer was closed, but a new subscription may have created another
-		if next := h.heard(r.channel, r.staged[len(r.staged)-1].Offset+1); next != nil && next != r {
+		if next := h.ringOrRecordEnd(r.channel, r.staged[len(r.staged)-1].Offset+1); next != nil && next != r {
 			next.apply(func() { next.put(r.staged) })
 		}
 	}
@@ -267,7 +267,7 @@ func (h *Hub) Flush() {
 	for _, r := range h.dirty {
 		h.unstage(r)
 		r.dirty = false
-		if r.holes() {
+		if r.hasHoles() {
 			h.schedule(r)
 		}
 	}
@@ -286,7 +286,7 @@ func (h *Hub) shrink() {
 	h.mu.Unlock()
 	used := make(map[*ring]int64, len(rings))
 	for _, r := range rings {
-		r.apply(func() { used[r] = r.used })
+		r.apply(func() { used[r] = r.lastWrite })
 	}
 	slices.SortFunc(rings, func(a, b *ring) int { return cmp.Compare(used[a], used[b]) })
 	for _, r := range rings {

@@ -45,7 +45,7 @@ func idlePointsOf(members []*membership) (idle idlePoints, all bool) {
 			idle.since = m.joined
 		}
 		m.mu.Lock()
-		all = all && !m.wants
+		all = all && !m.wantsMore
 		for _, l := range m.leases {
 			if l.idle && !l.wanted && time.Until(l.until) >= leaseMargin {
 				leases++

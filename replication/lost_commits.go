@@ -8,28 +8,28 @@ import (
 	"leat/eventstore"
 )
 
-// missing is a range of messages that were seen in the WAL but are not visible in the log table. That is normal for a
+// invisibleRange is a range of messages that were seen in the WAL but are not visible in the log table. That is normal for a
 // moment after each commit. It persists if the database has lost committed messages: after the promotion of a standby,
 // or a crash with fsync off.
-type missing struct {
+type invisibleRange struct {
 	end   eventstore.Offset // the stream's end offset as seen in the WAL, which the log table should reach
 	since time.Time
 }
 
-// lacks reports whether a message seen in the WAL has been missing from the log table for longer than the timeout.
+// invisibleTooLong reports whether a message seen in the WAL has been missing from the log table for longer than the timeout.
 // Newer messages do not count, because the table of a busy stream always lags a little.
-func (r *ring) lacks(end eventstore.Offset, now time.Time, timeout time.Duration) bool {
+func (r *ring) invisibleTooLong(end eventstore.Offset, now time.Time, timeout time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
 	case r.err != nil || end >= r.end:
-		r.missing = missing{}
+		r.invisible = invisibleRange{}
 		return false
-	case end >= r.missing.end: // the first poll, or the table has caught up
-		r.missing = missing{r.end, now}
+	case end >= r.invisible.end: // the first poll, or the table has caught up
+		r.invisible = invisibleRange{r.end, now}
 		return false
 	default:
-		return now.Sub(r.missing.since) >= timeout
+		return now.Sub(r.invisible.since) >= timeout
 	}
 }
 
@@ -57,8 +57,8 @@ func (h *Hub) settle(ctx context.Context, r *ring, s streamState) error {
 	if err := h.config.Pool.QueryRow(ctx, publishingSQL, r.channel).Scan(&publishing); err != nil || publishing {
 		return err
 	}
-	again, err := streamByID(ctx, h.config.Pool, s.name, r.channel, mark{})
-	if err != nil || !r.lacks(again.end, time.Now(), h.config.LostAfter) {
+	again, err := streamByID(ctx, h.config.Pool, s.name, r.channel, deliveredRow{})
+	if err != nil || !r.invisibleTooLong(again.end, time.Now(), h.config.LostAfter) {
 		return err
 	}
 	h.config.Logger.Error("a stream has lost committed messages: its subscriptions end",
@@ -91,7 +91,7 @@ func (s *Subscription) endedBy(err error) error {
 	next := s.position()
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if ok && errors.Is(err, errRestored) && e.Resume != nil && next <= e.Resume.Offset {
-		return resubscribe(s.stream.name)
+		return resubscribeError(s.stream.name)
 	}
 	if !ok || e.Code != eventstore.OffsetAhead || e.Resume == nil || e.Resume.Offset <= next {
 		return err

@@ -34,23 +34,23 @@ type membership struct {
 	filter  filter // the point's message filter when the member joined
 	pattern string // the subscription's key pattern, as stored in leat.points
 
-	handover bool        // the subscriber says when it has finished with a lost partition
-	auto     atomic.Bool // the subscriber's acks count as commits
+	handover   bool        // the subscriber says when it has finished with a lost partition
+	autoCommit atomic.Bool // the subscriber's acks count as commits
 
 	changes chan struct{}
 
-	mu     sync.Mutex
-	err    error
-	left   bool
-	wants  bool          // the member wanted more partitions at the last poll
-	paused string        // why the point is paused
-	leases map[int]lease // by partition
-	reads  map[int]lease // the leases with which the subscription reads
+	mu        sync.Mutex
+	err       error
+	left      bool
+	wantsMore bool          // the member wanted more partitions at the last poll
+	paused    string        // why the point is paused
+	leases    map[int]lease // by partition
+	reads     map[int]lease // the leases with which the subscription reads
 	// draining holds, by partition, the revoked leases whose messages the subscriber may still be processing.
 	draining map[int]eventstore.Position
-	// passed returns a range of offsets with nothing left to process for a partition. The broker may advance the
+	// skippedRange returns a range of offsets with nothing left to process for a partition. The broker may advance the
 	// partition's cursor past them without a commit from the subscriber.
-	passed func(partition int, of eventstore.Position) (from, to eventstore.Offset)
+	skippedRange func(partition int, of eventstore.Position) (from, to eventstore.Offset)
 }
 
 // lease is the right to read a partition.
@@ -111,7 +111,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 		handover: r.Handover, draining: map[int]eventstore.Position{}, pattern: keyPattern(r.Pattern),
 	}
 	if m.filter, err = filterOf(j.Match); err == nil {
-		err = p.look(ctx, []*membership{m}, nil)
+		err = p.refreshMembers(ctx, []*membership{m}, nil)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -143,9 +143,9 @@ func readable(leases map[int]lease) map[int]lease {
 	return held
 }
 
-// reading records which partition leases the subscription is now using. It has stopped delivering from all other
+// setReading records which partition leases the subscription is now using. It has stopped delivering from all other
 // partitions, so those can be handed over to other members.
-func (m *membership) reading(held map[int]lease) {
+func (m *membership) setReading(held map[int]lease) {
 	m.mu.Lock()
 	for partition, l := range m.reads {
 		if m.handover && held[partition].id != l.id {
@@ -187,12 +187,12 @@ func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *ev
 	return err
 }
 
-// follow registers a callback that reports a range of offsets with nothing left to process for a partition, so that the
+// onSkipped registers a callback that reports a range of offsets with nothing left to process for a partition, so that the
 // partition's cursor can be advanced past it.
-func (m *membership) follow(passed func(partition int, by eventstore.Position) (from, to eventstore.Offset)) {
+func (m *membership) onSkipped(passed func(partition int, by eventstore.Position) (from, to eventstore.Offset)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.passed = passed
+	m.skippedRange = passed
 }
 
 // changed returns a channel that signals changes to the partition leases that the member holds, including the end of
@@ -240,13 +240,13 @@ func (m *membership) due(move bool) (commits []*commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
-		renewal := m.commitOf(partition, l.id, nothing)
-		if move && m.passed != nil {
+		renewal := m.commitOf(partition, l.id, renewOnly)
+		if move && m.skippedRange != nil {
 			// The offset range [from, to) has nothing left to process for this partition. Commit past it only if
 			// everything before it is committed, or earlier messages would be skipped. Once the member has left the
 			// group, its cached committed offset may be stale, so send the commit anyway: the database makes the same
 			// check.
-			if from, to := m.passed(partition, l.id); from <= l.next || m.left {
+			if from, to := m.skippedRange(partition, l.id); from <= l.next || m.left {
 				renewal.floor, renewal.last, renewal.epoch = from, to-1, m.epoch
 			}
 		}
@@ -295,24 +295,24 @@ func (m *membership) leave() {
 	}
 }
 
-// over reports whether the membership has ended.
-func (m *membership) over() bool {
+// hasEnded reports whether the membership has ended.
+func (m *membership) hasEnded() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.err != nil
 }
 
-// tell signals the subscription to recheck its membership and partition leases. The caller holds mu.
-func (m *membership) tell() {
+// signalChange signals the subscription to recheck its membership and partition leases. The caller holds mu.
+func (m *membership) signalChange() {
 	select {
 	case m.changes <- struct{}{}:
 	default: // a signal is waiting already
 	}
 }
 
-// see updates the member with the point's cursors from the database. It returns the
+// applyCursors updates the member with the point's cursors from the database. It returns the
 // partitions that the member wants.
-func (m *membership) see(asked time.Time, cursors []cursorState) (wanted []cursorState) {
+func (m *membership) applyCursors(asked time.Time, cursors []cursorState) (wanted []cursorState) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.err != nil {
@@ -320,7 +320,7 @@ func (m *membership) see(asked time.Time, cursors []cursorState) (wanted []curso
 	}
 	if m.err = m.endedBy(cursors); m.err != nil {
 		m.leases = nil
-		m.tell()
+		m.signalChange()
 		return nil
 	}
 	before := m.leases
@@ -337,13 +337,13 @@ func (m *membership) see(asked time.Time, cursors []cursorState) (wanted []curso
 	m.paused = cursors[0].Paused
 	same = same && maps.EqualFunc(readable(before), readable(m.leases), func(a, b lease) bool { return a.id == b.id })
 	if !same || isAlive(m.leases) && !isAlive(before) {
-		m.tell()
+		m.signalChange()
 	}
 	if m.partitions == 1 {
 		return nil
 	}
-	wanted = wants(m.joined, cursors)
-	m.wants = len(wanted) > 0
+	wanted = partitionsToTake(m.joined, cursors)
+	m.wantsMore = len(wanted) > 0
 	return wanted
 }
 

@@ -9,9 +9,9 @@ import (
 	"leat/eventstore/streamlog"
 )
 
-// skippedWithin is how soon a subscriber is told that non-matching messages were skipped, so that it can commit past
+// skipReportDelay is how soon a subscriber is told that non-matching messages were skipped, so that it can commit past
 // them. Otherwise its replication point would fall behind until retention overtook it.
-const skippedWithin = time.Second
+const skipReportDelay = time.Second
 
 // Next waits for messages, and returns as many as the flow-control window allows. After idle (0 means never), it
 // returns an empty batch, so that the caller can send a heartbeat. It returns one sooner after skipping messages that
@@ -30,14 +30,14 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 	}
 	for {
 		batch, w, err := s.step()
-		if err != nil || w.over {
+		if err != nil || w.done {
 			s.hub.delivered.Add(int64(len(batch.Messages)))
 			s.ring.delivered.Add(int64(len(batch.Messages)))
 			return batch, err
 		}
-		if w.skipped && !skipped && idle > skippedWithin {
+		if w.skipped && !skipped && idle > skipReportDelay {
 			skipped = true
-			timer.Reset(skippedWithin)
+			timer.Reset(skipReportDelay)
 		}
 		select {
 		case <-ctx.Done():
@@ -46,7 +46,7 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 			return eventstore.StreamBatch{}, ErrClosed
 		case <-deadline:
 			return s.batch(nil, nil), nil
-		case <-w.again:
+		case <-w.wake:
 		case <-s.ring.ended:
 		case <-s.acked:
 		case <-s.arrived:
@@ -56,15 +56,15 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 	}
 }
 
-// awaited says what Next waits for after a step.
-type awaited struct {
-	over    bool            // Next has a result and does not wait
+// waitCondition says what Next waits for after a step.
+type waitCondition struct {
+	done    bool            // Next has a result and does not wait
 	skipped bool            // there were messages, but none matched
-	again   <-chan struct{} // an additional channel to wait on
+	wake    <-chan struct{} // an additional channel to wait on
 }
 
-// atOnce is a closed channel: the next step follows immediately.
-var atOnce = func() chan struct{} {
+// immediately is a closed channel: the next step follows immediately.
+var immediately = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c
@@ -72,30 +72,30 @@ var atOnce = func() chan struct{} {
 
 // step makes one non-blocking attempt to produce the next batch. If none is available, it returns what Next should wait
 // for.
-func (s *Subscription) step() (batch eventstore.StreamBatch, w awaited, err error) {
+func (s *Subscription) step() (batch eventstore.StreamBatch, w waitCondition, err error) {
 	if s.err != nil {
 		return batch, w, s.err
 	}
-	if s.isOver() {
+	if s.isClosed() {
 		return batch, w, ErrClosed
 	}
-	if news, err := s.news(); err != nil || news {
+	if news, err := s.assignmentChanged(); err != nil || news {
 		s.err = err
 		batch = s.batch(nil, nil)
 		batch.Assigned, batch.Held = news, s.leases()
 		batch.Partitions = partitionsOf(batch.Held)
-		return batch, awaited{over: news}, err
+		return batch, waitCondition{done: news}, err
 	}
 	if s.member != nil && s.member.pausedFor() != s.paused {
 		s.paused = s.member.pausedFor()
-		return s.batch(nil, nil), awaited{over: true}, nil
+		return s.batch(nil, nil), waitCondition{done: true}, nil
 	}
-	room := s.room()
+	room := s.freeSlots()
 	if room == 0 || s.idle() {
-		s.err = s.endedBy(s.ring.over())
+		s.err = s.endedBy(s.ring.endError())
 		return batch, w, s.err
 	}
-	messages, w, err := s.more(room)
+	messages, w, err := s.nextMessages(room)
 	if err != nil {
 		s.err = s.endedBy(err)
 		return batch, w, s.err
@@ -106,12 +106,12 @@ func (s *Subscription) step() (batch eventstore.StreamBatch, w awaited, err erro
 	matching, leases := s.deliver(messages)
 	if len(matching) == 0 {
 		s.member.progressed()
-		return batch, awaited{skipped: s.request.Pattern != "" || s.subscribed.Filtered && !s.grouped(), again: atOnce}, nil
+		return batch, waitCondition{skipped: s.request.Pattern != "" || s.subscribed.Filtered && !s.grouped(), wake: immediately}, nil
 	}
-	return s.batch(matching, leases), awaited{over: true}, nil
+	return s.batch(matching, leases), waitCondition{done: true}, nil
 }
 
-func (s *Subscription) isOver() bool {
+func (s *Subscription) isClosed() bool {
 	select {
 	case <-s.closed:
 		return true
@@ -120,8 +120,8 @@ func (s *Subscription) isOver() bool {
 	}
 }
 
-// news reports whether the partitions of a group's member have changed.
-func (s *Subscription) news() (bool, error) {
+// assignmentChanged reports whether the partitions of a group's member have changed.
+func (s *Subscription) assignmentChanged() (bool, error) {
 	if !s.changed {
 		select {
 		case <-s.changes():
@@ -134,25 +134,25 @@ func (s *Subscription) news() (bool, error) {
 	return changed && s.grouped(), err
 }
 
-// room returns how many messages the subscription may deliver now.
-func (s *Subscription) room() int {
+// freeSlots returns how many messages the subscription may deliver now.
+func (s *Subscription) freeSlots() int {
 	if s.request.Window == 0 {
 		return batchMessages
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	outstanding := 0
-	for _, sh := range s.shares {
+	for _, sh := range s.partitions {
 		outstanding += sh.backlog.count
 	}
 	return min(batchMessages, max(0, s.request.Window-outstanding))
 }
 
-// more returns the next messages, if the ring or a page has them.
-func (s *Subscription) more(room int) ([]*eventstore.StreamMessage, awaited, error) {
+// nextMessages returns the next messages, if the ring or a page has them.
+func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, waitCondition, error) {
 	s.skip(s.position()) // otherwise an outdated page would delay the next one
 	if err := s.turnPage(); err != nil {
-		return nil, awaited{}, err
+		return nil, waitCondition{}, err
 	}
 	next := s.position()
 	var (
@@ -162,25 +162,25 @@ func (s *Subscription) more(room int) ([]*eventstore.StreamMessage, awaited, err
 	)
 	s.skip(next)
 	if len(s.page) > 0 {
-		n := fitting(s.page, room)
-		messages, at, err = s.page[:n:n], s.ring.span(), s.ring.over()
+		n := batchLength(s.page, room)
+		messages, at, err = s.page[:n:n], s.ring.span(), s.ring.endError()
 		s.page = s.page[len(messages):]
 	} else {
 		messages, at, err = s.ring.read(next, room)
 	}
 	switch {
 	case err != nil:
-		return nil, awaited{}, err
+		return nil, waitCondition{}, err
 	case next < at.first:
-		return nil, awaited{}, offsetGone(s.stream.name, next, s.at(at.first))
+		return nil, waitCondition{}, offsetGone(s.stream.name, next, s.at(at.first))
 	case at.closed && next >= at.final && s.member == nil: // a reader with a replication point stays open for its final commit
-		return nil, awaited{}, streamClosed(s.stream.name, s.at(next))
+		return nil, waitCondition{}, streamClosed(s.stream.name, s.at(next))
 	}
 	if len(messages) == 0 && next < at.base {
 		s.read(at.base)
-		return nil, awaited{}, nil
+		return nil, waitCondition{}, nil
 	}
-	return messages, awaited{again: at.wake}, nil
+	return messages, waitCondition{wake: at.wake}, nil
 }
 
 // skip discards prefetched messages below the given offset, to which a commit or a partition reassignment may have
@@ -197,8 +197,8 @@ func (s *Subscription) skip(next eventstore.Offset) {
 	}
 }
 
-// fitting returns how many of the messages fit into a batch.
-func fitting(messages []*eventstore.StreamMessage, room int) int {
+// batchLength returns how many of the messages fit into a batch.
+func batchLength(messages []*eventstore.StreamMessage, room int) int {
 	bytes := 0
 	for i, m := range messages {
 		if bytes += len(m.Payload) + len(m.Headers); i == room || (i > 0 && bytes > batchBytes) {
@@ -236,7 +236,7 @@ func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventst
 	var leases []eventstore.Lease
 	messages = slices.DeleteFunc(messages, func(m *eventstore.StreamMessage) bool {
 		partition := partitionOf(m.RoutingKey, partitions)
-		sh := s.shares[partition]
+		sh := s.partitions[partition]
 		if sh == nil || m.Offset < sh.from || s.subscribed.Filtered && !s.member.filter(m) {
 			return true
 		}

@@ -12,9 +12,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// share is a partition that a subscription reads. Without a group, there is one partition:
+// assignedPartition is a partition that a subscription reads. Without a group, there is one partition:
 // the whole stream.
-type share struct {
+type assignedPartition struct {
 	lease eventstore.Position
 	// from is the next offset to read. Earlier messages were delivered or committed.
 	from      eventstore.Offset
@@ -27,7 +27,7 @@ type share struct {
 
 // join makes the subscription a member of its point.
 func (s *Subscription) join(ctx context.Context) error {
-	err := tryAhead(ctx, func() (err error) {
+	err := retryWhileAhead(ctx, func() (err error) {
 		s.member, err = s.hub.config.Points.join(ctx, s.request)
 		return err
 	})
@@ -71,32 +71,32 @@ func (s *Subscription) reassign() (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer s.member.reading(held)
+	defer s.member.setReading(held)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	shares := make(map[int]*share, len(held))
+	shares := make(map[int]*assignedPartition, len(held))
 	for partition, l := range held {
-		sh := s.shares[partition]
+		sh := s.partitions[partition]
 		if sh == nil || sh.lease != l.id {
-			sh = &share{lease: l.id, from: l.next, committed: l.next}
+			sh = &assignedPartition{lease: l.id, from: l.next, committed: l.next}
 			changed = true
 		} else {
 			sh.from = max(sh.from, s.next)
 		}
 		shares[partition] = sh
 	}
-	changed = changed || len(shares) != len(s.shares)
-	s.shares = shares
+	changed = changed || len(shares) != len(s.partitions)
+	s.partitions = shares
 	if changed && len(shares) > 0 {
-		s.next = s.least()
+		s.next = s.minOffset()
 	}
 	return changed, nil
 }
 
-// least returns the lowest offset at which one of the partitions continues. The caller holds mu.
-func (s *Subscription) least() eventstore.Offset {
+// minOffset returns the lowest offset at which one of the partitions continues. The caller holds mu.
+func (s *Subscription) minOffset() eventstore.Offset {
 	least := eventstore.Offset(math.MaxInt64)
-	for _, sh := range s.shares {
+	for _, sh := range s.partitions {
 		least = min(least, sh.from)
 	}
 	return least
@@ -110,8 +110,8 @@ func (s *Subscription) leases() []eventstore.Lease {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	leases := []eventstore.Lease{}
-	for _, partition := range slices.Sorted(maps.Keys(s.shares)) {
-		leases = append(leases, eventstore.Lease{Partition: partition, Generation: s.shares[partition].lease})
+	for _, partition := range slices.Sorted(maps.Keys(s.partitions)) {
+		leases = append(leases, eventstore.Lease{Partition: partition, Generation: s.partitions[partition].lease})
 	}
 	return leases
 }
@@ -121,14 +121,14 @@ func (s *Subscription) grouped() bool { return s.member != nil && s.member.parti
 // idle reports whether the subscription has no partition that it may read, or its point is
 // paused. In a group, this is also so when a lease is about to end.
 func (s *Subscription) idle() bool {
-	return len(s.shares) == 0 || s.member != nil && s.member.pausedFor() != "" || s.grouped() && !s.member.isAlive()
+	return len(s.partitions) == 0 || s.member != nil && s.member.pausedFor() != "" || s.grouped() && !s.member.isAlive()
 }
 
-// shareOf returns the partition of a lease. Only members of a group name a lease.
-func (s *Subscription) shareOf(by eventstore.Lease) (*share, error) {
+// assignedPartitionOf returns the partition of a lease. Only members of a group name a lease.
+func (s *Subscription) assignedPartitionOf(by eventstore.Lease) (*assignedPartition, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sh := s.shares[by.Partition]
+	sh := s.partitions[by.Partition]
 	switch {
 	case !s.grouped() && by != (eventstore.Lease{}):
 		return nil, invalid("lease", "is for members of a group")
@@ -144,10 +144,10 @@ func (s *Subscription) shareOf(by eventstore.Lease) (*share, error) {
 // Ack frees room in the flow-control window for the messages delivered under this lease, up to and including offset.
 // Without a group, the lease is zero.
 func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error {
-	if err := s.ahead(offset); err != nil {
+	if err := s.checkNotAhead(offset); err != nil {
 		return err
 	}
-	sh, err := s.shareOf(by)
+	sh, err := s.assignedPartitionOf(by)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	if err := s.awaitVerified(ctx); err != nil {
 		return err
 	}
-	sh, err := s.shareOf(by)
+	sh, err := s.assignedPartitionOf(by)
 	if err == nil {
 		err = s.commit(ctx, by.Partition, sh.lease, last)
 	}
@@ -183,8 +183,8 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	sh.backlog.ack(last.Offset)
 	sh.committed = max(sh.committed, last.Offset+1)
 	sh.from = max(sh.from, last.Offset+1) // skip messages that the consumer processed before it reconnected
-	if len(s.shares) > 0 {
-		s.next = max(s.next, s.least())
+	if len(s.partitions) > 0 {
+		s.next = max(s.next, s.minOffset())
 	}
 	s.mu.Unlock()
 	signal(s.acked)
@@ -209,20 +209,20 @@ func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.
 	}
 }
 
-// passed returns the range of offsets that the subscription has skipped since a partition's last message, because they
+// skippedRange returns the range of offsets that the subscription has skipped since a partition's last message, because they
 // belong to other partitions or do not match the point's filter. Once the cursor reaches the start of the range, it may
 // advance over it without a commit. With automatic commits, the range also includes the acked messages.
-func (s *Subscription) passed(partition int, by eventstore.Position) (from, to eventstore.Offset) {
-	if generation, _ := s.hub.now(); !s.ring.isSynced(generation) || s.ring.over() != nil {
+func (s *Subscription) skippedRange(partition int, by eventstore.Position) (from, to eventstore.Offset) {
+	if generation, _ := s.hub.now(); !s.ring.isSynced(generation) || s.ring.endError() != nil {
 		return 0, 0 // skip nothing: after a failover, these offsets may hold other messages
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sh := s.shares[partition]
+	sh := s.partitions[partition]
 	if sh == nil || sh.lease != by {
 		return 0, 0
 	}
-	if s.member.auto.Load() {
+	if s.member.autoCommit.Load() {
 		return 0, s.handledUpTo(sh)
 	}
 	if to = max(sh.from, s.next); to <= max(sh.delivered, sh.committed) {

@@ -183,7 +183,7 @@ func insertRow(values *[columns]value, to receiver) error {
 		return in.err
 	}
 	if r.copies >= 0 {
-		r.pass(to)
+		r.sendTo(to)
 		return nil
 	}
 	r.position = eventstore.Position(in.integer(values[columnPosition]))
@@ -196,7 +196,7 @@ func insertRow(values *[columns]value, to receiver) error {
 		r.origin = eventstore.MessageID(in.first(origins))
 	}
 	if in.err == nil {
-		r.pass(to)
+		r.sendTo(to)
 	}
 	return in.err
 }

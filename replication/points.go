@@ -34,7 +34,7 @@ type Points struct {
 	logger  *slog.Logger
 	broker  string
 	commits committer
-	scan    quiet.Scan // decides when to poll the cursors; only tend uses it
+	scan    quiet.Scan // decides when to poll the cursors; only maintainLeases uses it
 
 	mu       sync.Mutex
 	members  map[*membership]struct{}
@@ -94,7 +94,7 @@ func (p *Points) DeclareMatching(
 			return false, invalid("match.headers", "must be a JSON object")
 		}
 	}
-	return queryOne[bool](ctx, p.pool, declarePointSQL, append([]any{stream, point, partitions}, append(at, actor, optional(string(rule)))...)...)
+	return queryOne[bool](ctx, p.pool, declarePointSQL, append([]any{stream, point, partitions}, append(at, actor, nullIfZero(string(rule)))...)...)
 }
 
 const findStreamSQL = `-- replication.findStream
@@ -148,7 +148,7 @@ func (p *Points) CommitAs(
 	if lease.Generation == 0 {
 		partition = everyPartition
 	}
-	return tryAhead(ctx, func() error {
+	return retryWhileAhead(ctx, func() error {
 		return p.commits.submit(ctx, &commit{
 			channel: id.Channel, stream: stream, point: point, partition: partition, last: last.Offset, epoch: last.Epoch,
 			lease: lease.Generation, actor: actor, generation: generation, reader: reader.Subscription,

@@ -111,7 +111,7 @@ func (s *session) watch(ctx context.Context, end context.CancelCauseFunc) {
 		case <-ticker.C:
 		}
 		now := publicationState{version: s.published}
-		asking, cancel := context.WithTimeout(ctx, connectWithin)
+		asking, cancel := context.WithTimeout(ctx, connectTimeout)
 		err := awaitsStandby(asking, s.tail.cfg.Pool)
 		if err == nil && s.published != "" {
 			err = s.tail.cfg.Pool.QueryRow(asking, publicationStateSQL).Scan(&now.fault, &now.version)

@@ -26,17 +26,17 @@ func (h *Hub) restored(ctx context.Context, r *ring) error {
 	return nil
 }
 
-// outlived reports whether a database restore has changed the stream's epoch since the ring buffer was created.
-func (r *ring) outlived(s streamState) bool { return !s.deleted && s.epoch != r.epoch }
+// epochIsStale reports whether a database restore has changed the stream's epoch since the ring buffer was created.
+func (r *ring) epochIsStale(s streamState) bool { return !s.deleted && s.epoch != r.epoch }
 
-// resubscribe is the retryable error of a subscription that has lost nothing in a restore. A new subscription
+// resubscribeError is the retryable error of a subscription that has lost nothing in a restore. A new subscription
 // tells the client the new epoch.
-func resubscribe(stream string) *eventstore.Error {
+func resubscribeError(stream string) *eventstore.Error {
 	e := eventstore.NewError(eventstore.DatabaseUnavailable,
 		"The database of stream %q was restored or has failed over. Subscribe again with the last epoch and offset.", stream)
 	e.RetryAfter = time.Second
 	return e
 }
 
-// setBack reports whether a ring has ended because the database may have lost its messages.
-func setBack(err error) bool { return isAhead(err) || errors.Is(err, errRestored) }
+// endedByDataLoss reports whether a ring has ended because the database may have lost its messages.
+func endedByDataLoss(err error) bool { return isAhead(err) || errors.Is(err, errRestored) }

@@ -21,23 +21,23 @@ type ring struct {
 
 	delivered *atomic.Int64 // the stream's entry in Hub.deliveries
 
-	mu       sync.RWMutex
-	slots    []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
-	base     eventstore.Offset
-	ready    eventstore.Offset
-	end      eventstore.Offset
-	bytes    int
-	anchored bool              // the ring knows an offset, so base, ready and end are valid
-	synced   int               // value of Hub.generation when the stream's end offset was last queried
-	first    eventstore.Offset // the stream's first offset, as far as known
-	closed   bool              // the stream is closed, and ends at the offset in final
-	final    eventstore.Offset
-	err      *eventstore.Error // why the ring ended
-	wake     chan struct{}     // closed when there are more messages; nil while no subscription waits
-	used     int64             // the hub's count of flushes when the ring last got messages
-	late     bool              // at the last poll, the ring lagged behind the stream
-	missing  missing
-	mark     mark // newest log row with a message that was, or will be, delivered
+	mu            sync.RWMutex
+	slots         []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
+	base          eventstore.Offset
+	ready         eventstore.Offset
+	end           eventstore.Offset
+	bytes         int
+	anchored      bool              // the ring knows an offset, so base, ready and end are valid
+	synced        int               // value of Hub.generation when the stream's end offset was last queried
+	first         eventstore.Offset // the stream's first offset, as far as known
+	closed        bool              // the stream is closed, and ends at the offset in final
+	final         eventstore.Offset
+	err           *eventstore.Error // why the ring ended
+	wake          chan struct{}     // closed when there are more messages; nil while no subscription waits
+	lastWrite     int64             // the hub's count of flushes when the ring last got messages
+	lagging       bool              // at the last poll, the ring lagged behind the stream
+	invisible     invisibleRange
+	lastDelivered deliveredRow // newest log row with a message that was, or will be, delivered
 
 	// Only the tail's goroutine uses these fields. staged has the messages since the last
 	// flush.
@@ -51,8 +51,8 @@ type ring struct {
 	backoff time.Duration // retry delay of the worker that fills the ring
 
 	// Only Hub.watch uses these fields.
-	agreed   bool // at the last poll, the end offset and last delivered row matched the database
-	agreedIn int  // value of Hub.generation when the ring was last compared with the database
+	agreed            bool // at the last poll, the end offset and last delivered row matched the database
+	checkedGeneration int  // value of Hub.generation when the ring was last compared with the database
 }
 
 type ringLimits struct{ messages, bytes int }
@@ -175,9 +175,9 @@ func (r *ring) apply(change func()) {
 	}
 }
 
-// holes reports whether the ring has empty slots.
-func (r *ring) holes() bool {
-	from, to, _ := r.hole()
+// hasHoles reports whether the ring has empty slots.
+func (r *ring) hasHoles() bool {
+	from, to, _ := r.firstHole()
 	return from < to
 }
 
@@ -191,9 +191,9 @@ func (r *ring) fail(err *eventstore.Error) {
 	})
 }
 
-// hole returns the first range of empty slots, and the message before this range if the
+// firstHole returns the first range of empty slots, and the message before this range if the
 // ring has it.
-func (r *ring) hole() (from, to eventstore.Offset, before *eventstore.StreamMessage) {
+func (r *ring) firstHole() (from, to eventstore.Offset, before *eventstore.StreamMessage) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.err != nil {
@@ -272,8 +272,8 @@ func (r *ring) spanLocked() span {
 	return span{base: r.base, end: r.end, first: r.first, closed: r.closed, final: r.final}
 }
 
-// over returns the error that ended the ring, or nil.
-func (r *ring) over() error {
+// endError returns the error that ended the ring, or nil.
+func (r *ring) endError() error {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.err == nil {

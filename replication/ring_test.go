@@ -60,7 +60,7 @@ func TestG7RingIsContiguous(t *testing.T) {
 					}
 				}
 				require.Equal(t, r.bytes, bytes)
-				from, to, _ := r.hole()
+				from, to, _ := r.firstHole()
 				require.Equal(t, r.ready, from)
 				require.Equal(t, r.ready < r.end, from < to)
 				messages, s, err := r.read(r.base, limits.messages)

@@ -26,10 +26,10 @@ const (
 	// flushAfter is the number of messages after which the session flushes, although the
 	// socket has more.
 	flushAfter = 500
-	// writeWithin is the timeout for writing a status update, which fits into any socket buffer.
-	writeWithin = 10 * time.Second
-	// closeWithin is the timeout for closing the connection gracefully.
-	closeWithin = time.Second
+	// writeTimeout is the timeout for writing a status update, which fits into any socket buffer.
+	writeTimeout = 10 * time.Second
+	// closeTimeout is the timeout for closing the connection gracefully.
+	closeTimeout = time.Second
 )
 
 // session is a connection with a temporary slot. One goroutine owns it.
@@ -42,14 +42,14 @@ type session struct {
 	// publication.
 	published string
 
-	wire      io.Reader    // the raw, unbuffered connection
-	ended     func() error // returns why the session has to stop; nil before the replication starts
-	due       time.Time    // when the next status update is due
-	wanted    time.Time    // when the broker last needed the WAL (see TailConfig.Wanted)
-	heard     time.Time    // when the server last sent data
-	received  pglogrepl.LSN
-	unflushed int  // number of messages since the last flush
-	within    bool // the session is inside a transaction that has more rows
+	wire          io.Reader    // the raw, unbuffered connection
+	ended         func() error // returns why the session has to stop; nil before the replication starts
+	due           time.Time    // when the next status update is due
+	lastNeeded    time.Time    // when the broker last needed the WAL (see TailConfig.Wanted)
+	lastReceived  time.Time    // when the server last sent data
+	received      pglogrepl.LSN
+	unflushed     int  // number of messages since the last flush
+	inTransaction bool // the session is inside a transaction that has more rows
 }
 
 // openSession connects and starts the replication.
@@ -81,13 +81,13 @@ func (s *session) connect(ctx context.Context, config *pgconn.Config) (err error
 
 // prepare makes the publication and the slot, and starts the replication.
 func (s *session) prepare(ctx context.Context) error {
-	asking, cancel := context.WithTimeout(ctx, connectWithin)
+	asking, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	if err := awaitsStandby(asking, s.tail.cfg.Pool); err != nil {
 		return err
 	}
 	if s.tail.cfg.Decoder == PgOutput {
-		publishing, cancel := context.WithTimeout(ctx, connectWithin)
+		publishing, cancel := context.WithTimeout(ctx, connectTimeout)
 		defer cancel()
 		var err error
 		if s.published, err = s.publish(publishing); err != nil {
@@ -97,7 +97,7 @@ func (s *session) prepare(ctx context.Context) error {
 	if err := s.createSlot(ctx); err != nil {
 		return fmt.Errorf("make slot: %w", err)
 	}
-	starting, cancel := context.WithTimeout(ctx, connectWithin)
+	starting, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	err := pglogrepl.StartReplication(starting, s.conn, s.slot, 0, pglogrepl.StartReplicationOptions{
 		Mode: pglogrepl.LogicalReplication, PluginArgs: s.decoder.options(),
@@ -118,7 +118,7 @@ func (s *session) stream(ctx context.Context) error {
 	defer s.flush()
 	watching.Go(func() { s.watch(ctx, end) })
 	s.ended = func() error { return context.Cause(ctx) }
-	s.heard, s.wanted = time.Now(), time.Now()
+	s.lastReceived, s.lastNeeded = time.Now(), time.Now()
 	// This ends a read that waits for data.
 	defer context.AfterFunc(ctx, func() { _ = s.conn.Conn().SetReadDeadline(time.Unix(1, 0)) })()
 	if err := s.report(false); err != nil {
@@ -182,7 +182,7 @@ func (s *session) confirm(lsn uint64) {
 // report sends a standby status update with the received LSN.
 func (s *session) report(ask bool) error {
 	s.due = time.Now().Add(s.tail.cfg.StatusEvery)
-	_ = s.conn.Conn().SetWriteDeadline(time.Now().Add(writeWithin)) // a write on a closed connection returns the same error
+	_ = s.conn.Conn().SetWriteDeadline(time.Now().Add(writeTimeout)) // a write on a closed connection returns the same error
 	received := s.received
 	err := pglogrepl.SendStandbyStatusUpdate(context.Background(), s.conn, pglogrepl.StandbyStatusUpdate{
 		WALWritePosition: received, WALFlushPosition: received, WALApplyPosition: received, ReplyRequested: ask,
@@ -201,12 +201,12 @@ func (s *session) Read(buffer []byte) (int, error) {
 	if s.ended == nil {
 		return s.wire.Read(buffer)
 	}
-	if !s.within {
+	if !s.inTransaction {
 		s.flush()
 	}
 	for {
 		if now := time.Now(); !now.Before(s.due) {
-			if err := s.look(now); err != nil {
+			if err := s.checkConnection(now); err != nil {
 				return 0, err
 			}
 		}
@@ -218,7 +218,7 @@ func (s *session) Read(buffer []byte) (int, error) {
 		}
 		n, err := s.wire.Read(buffer)
 		if n > 0 {
-			s.heard = time.Now()
+			s.lastReceived = time.Now()
 		}
 		if n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
@@ -226,22 +226,22 @@ func (s *session) Read(buffer []byte) (int, error) {
 	}
 }
 
-// look closes a connection that is dead or no longer wanted. Otherwise it sends the status.
-func (s *session) look(now time.Time) error {
-	silence := now.Sub(s.heard)
+// checkConnection closes a connection that is dead or no longer wanted. Otherwise it sends the status.
+func (s *session) checkConnection(now time.Time) error {
+	silence := now.Sub(s.lastReceived)
 	if silence >= s.tail.cfg.Silence {
 		return fmt.Errorf("the server has been silent for %v", silence.Round(time.Millisecond))
 	}
 	if s.tail.cfg.Wanted() {
-		s.wanted = now
-	} else if now.Sub(s.wanted) >= s.tail.cfg.Linger {
+		s.lastNeeded = now
+	} else if now.Sub(s.lastNeeded) >= s.tail.cfg.Linger {
 		return errUnwanted
 	}
 	return s.report(silence >= s.tail.cfg.StatusEvery)
 }
 
 // Within delays the flush until all rows of a transaction have arrived.
-func (s *session) Within(transaction bool) { s.within = transaction }
+func (s *session) Within(transaction bool) { s.inTransaction = transaction }
 
 // Wants reports whether the sink needs the messages of a stream.
 func (s *session) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
@@ -280,7 +280,7 @@ func (s *session) close() {
 	if !s.conn.IsClosed() {
 		s.leave()
 	}
-	closing, cancel := context.WithTimeout(context.Background(), closeWithin)
+	closing, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	_ = s.conn.Close(closing) // the connection is closed in any case
 	select {
@@ -293,7 +293,7 @@ func (s *session) close() {
 // dropped the slot.
 func (s *session) leave() {
 	wire := s.conn.Conn()
-	if err := wire.SetDeadline(time.Now().Add(closeWithin)); err != nil {
+	if err := wire.SetDeadline(time.Now().Add(closeTimeout)); err != nil {
 		return
 	}
 	s.conn.Frontend().Send(&pgproto3.Terminate{})

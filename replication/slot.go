@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// lookEvery is how often the session checks which transaction the slot waits for.
-	lookEvery = time.Second
-	// slotWithin is the timeout for creating a slot, unless it is waiting for a transaction.
-	slotWithin = 30 * time.Second
+	// lookInterval is how often the session checks which transaction the slot waits for.
+	lookInterval = time.Second
+	// slotTimeout is the timeout for creating a slot, unless it is waiting for a transaction.
+	slotTimeout = 30 * time.Second
 )
 
 // createSlot creates the replication slot. PostgreSQL first waits for all open write transactions, in any database of
@@ -52,7 +52,7 @@ func (s *session) watchSlot(ctx context.Context, giveUp context.CancelCauseFunc)
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(lookEvery):
+		case <-time.After(lookInterval):
 		}
 		reason, err := s.blockingTransaction(ctx)
 		switch {
@@ -60,11 +60,11 @@ func (s *session) watchSlot(ctx context.Context, giveUp context.CancelCauseFunc)
 			s.tail.cfg.Logger.Debug("look for the transaction that the slot waits for", "error", err)
 		case reason != "":
 			waits = time.Now()
-			if s.tail.missing(reason) {
+			if s.tail.noteNoSlot(reason) {
 				s.tail.cfg.Logger.Info("the broker cannot read the write-ahead log yet", "reason", reason)
 			}
 		}
-		if time.Since(waits) > slotWithin {
+		if time.Since(waits) > slotTimeout {
 			giveUp(errSlotStuck)
 			return
 		}
@@ -85,7 +85,7 @@ limit 1`
 
 // blockingTransaction describes the transaction that the session's command waits for, or returns "".
 func (s *session) blockingTransaction(ctx context.Context) (string, error) {
-	looking, cancel := context.WithTimeout(ctx, connectWithin)
+	looking, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	rows, err := s.tail.cfg.Pool.Query(looking, holdsUpSQL, int64(s.conn.PID()))
 	if err != nil {

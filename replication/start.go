@@ -35,7 +35,7 @@ func (h *Hub) findStart(
 		return found, 0, err
 	}
 	found.name = stream
-	err = tryAhead(ctx, func() error {
+	err = retryWhileAhead(ctx, func() error {
 		rows, err := h.config.Pool.Query(ctx, findStartSQL, append([]any{stream}, args...)...)
 		if err != nil {
 			return err
@@ -46,8 +46,8 @@ func (h *Hub) findStart(
 	return found, next, err
 }
 
-// tryAhead retries briefly while the database returns offset_ahead.
-func tryAhead(ctx context.Context, try func() error) (err error) {
+// retryWhileAhead retries briefly while the database returns offset_ahead.
+func retryWhileAhead(ctx context.Context, try func() error) (err error) {
 	for range aheadTries {
 		err = eventstore.FromPg(try())
 		if !isAhead(err) {
@@ -64,8 +64,8 @@ func tryAhead(ctx context.Context, try func() error) (err error) {
 
 func isAhead(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.OffsetAhead}) }
 
-// ahead refuses an offset after the known end of the stream.
-func (s *Subscription) ahead(offset eventstore.Offset) error {
+// checkNotAhead refuses an offset after the known end of the stream.
+func (s *Subscription) checkNotAhead(offset eventstore.Offset) error {
 	if end := max(s.position(), s.ring.span().end); offset >= end {
 		return offsetAhead(s.stream.name, offset, s.at(end))
 	}
@@ -77,14 +77,14 @@ func (s *Subscription) ahead(offset eventstore.Offset) error {
 func (s *Subscription) awaitVerified(ctx context.Context) error {
 	backoff := supervise.Backoff{Min: unseenBackoff.Min, Max: retryBackoff.Max}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
-		if err := s.ring.over(); setBack(err) {
+		if err := s.ring.endError(); endedByDataLoss(err) {
 			return s.endedBy(err)
 		}
 		generation, _ := s.hub.now()
 		if s.ring.isSynced(generation) {
 			return nil
 		}
-		if err := s.hub.sync(ctx, s.ring, s.stream.name); err != nil && !transient(err) && !setBack(err) {
+		if err := s.hub.sync(ctx, s.ring, s.stream.name); err != nil && !transient(err) && !endedByDataLoss(err) {
 			return eventstore.FromPg(err)
 		} else if err == nil && s.ring.isSynced(generation) {
 			return nil

@@ -28,40 +28,40 @@ type State struct {
 	Reconnects int           // how often the tail has lost a working slot
 }
 
-// live notes that the tail reads the write-ahead log.
-func (t *Tail) live(slot string) {
+// noteLive notes that the tail reads the write-ahead log.
+func (t *Tail) noteLive(slot string) {
 	t.cfg.Logger.Info("the broker reads streams from the write-ahead log now", "slot", slot, "decoder", t.cfg.Decoder)
-	t.turn(slot, "")
+	t.setMode(slot, "")
 }
 
-// rest notes that the tail ended because the broker does not need it.
-func (t *Tail) rest() {
+// noteIdle notes that the tail ended because the broker does not need it.
+func (t *Tail) noteIdle() {
 	t.cfg.Logger.Info("the broker has stopped reading the write-ahead log", "reason", errUnwanted)
-	t.turn("", errUnwanted.Error())
+	t.setMode("", errUnwanted.Error())
 }
 
-// lost notes that a working slot has ended.
-func (t *Tail) lost(reason string) {
+// noteSlotLost notes that a working slot has ended.
+func (t *Tail) noteSlotLost(reason string) {
 	t.cfg.Logger.Warn("the broker has lost the write-ahead log and connects again: until then it reads streams from the table",
 		"reason", reason)
-	t.turn("", reason)
+	t.setMode("", reason)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state.Reconnects++
 }
 
-// missing notes why there is no slot, and reports whether the reason is new.
-func (t *Tail) missing(reason string) (news bool) {
+// noteNoSlot notes why there is no slot, and reports whether the reason is new.
+func (t *Tail) noteNoSlot(reason string) (news bool) {
 	if t.State().Reason == reason {
 		return false
 	}
-	t.turn("", reason)
+	t.setMode("", reason)
 	return true
 }
 
-// turn sets the tail's mode: ModeWAL if a replication slot is named, and otherwise ModeNotify, with the reason for
+// setMode sets the tail's mode: ModeWAL if a replication slot is named, and otherwise ModeNotify, with the reason for
 // falling back.
-func (t *Tail) turn(slot, reason string) {
+func (t *Tail) setMode(slot, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	mode := ModeNotify
@@ -98,7 +98,7 @@ var permanentCodes = map[string]bool{
 	"58P01": true, // undefined_file: no such plugin
 }
 
-func isLasting(err error) bool {
+func isPermanent(err error) bool {
 	if errors.Is(err, errAwaitsStandby) {
 		return true
 	}

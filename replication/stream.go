@@ -12,21 +12,21 @@ import (
 
 // streamState describes a stream as it is in the table.
 type streamState struct {
-	channel   eventstore.ChannelID
-	name      string
-	kind      string
-	epoch     eventstore.Position
-	deleted   bool
-	first     eventstore.Offset
-	end       eventstore.Offset
-	successor eventstore.Position // epoch of a new stream that has reused this stream's name, or 0
-	resume    eventstore.Offset   // first offset of the new stream that has reused the name
-	same      bool                // the log still has the last delivered row (the mark)
-	closed    bool                // there will be no messages after end
+	channel         eventstore.ChannelID
+	name            string
+	kind            string
+	epoch           eventstore.Position
+	deleted         bool
+	first           eventstore.Offset
+	end             eventstore.Offset
+	successor       eventstore.Position // epoch of a new stream that has reused this stream's name, or 0
+	resume          eventstore.Offset   // first offset of the new stream that has reused the name
+	hasDeliveredRow bool                // the log still has the last delivered row (the mark)
+	closed          bool                // there will be no messages after end
 }
 
-// gone returns why the stream cannot be read any more, or nil.
-func (s *streamState) gone() *eventstore.Error {
+// goneError returns why the stream cannot be read any more, or nil.
+func (s *streamState) goneError() *eventstore.Error {
 	switch {
 	case !s.deleted:
 		return nil
@@ -92,7 +92,7 @@ left join leat.channels n on n.name = c.name and n.deleted_at is null and n.kind
 left join leat.streams ns on ns.channel_id = n.id`
 
 // streamStates queries streams by id, and checks whether the log still has their last delivered rows.
-func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, marks []mark) ([]streamState, error) {
+func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, marks []deliveredRow) ([]streamState, error) {
 	var positions, rowsAt []*int64
 	var times []*time.Time
 	for _, m := range marks {
@@ -107,15 +107,15 @@ func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, mar
 		return nil, err
 	}
 	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (s streamState, err error) {
-		err = row.Scan(&s.channel, &s.name, &s.kind, &s.epoch, &s.deleted, &s.first, &s.end, &s.successor, &s.resume, &s.same, &s.closed)
+		err = row.Scan(&s.channel, &s.name, &s.kind, &s.epoch, &s.deleted, &s.first, &s.end, &s.successor, &s.resume, &s.hasDeliveredRow, &s.closed)
 		return s, err
 	})
 }
 
 // streamByID queries a stream's current state. It returns an error if the stream does not exist or can no longer be
 // read.
-func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel eventstore.ChannelID, of mark) (s streamState, err error) {
-	states, err := streamStates(ctx, pool, []int32{int32(channel)}, []mark{of})
+func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel eventstore.ChannelID, of deliveredRow) (s streamState, err error) {
+	states, err := streamStates(ctx, pool, []int32{int32(channel)}, []deliveredRow{of})
 	switch {
 	case err != nil:
 		return s, err
@@ -123,7 +123,7 @@ func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel ev
 		return s, streamNotFound(name)
 	}
 	s = states[0]
-	if gone := s.gone(); gone != nil {
+	if gone := s.goneError(); gone != nil {
 		return s, gone
 	}
 	if s.kind != "stream" {

@@ -46,12 +46,12 @@ type Subscription struct {
 	paused  string // the pause reason last reported to the subscriber
 	err     error  // why the subscription ended
 
-	mu     sync.Mutex
-	next   eventstore.Offset // the subscription has delivered or skipped all messages before it
-	shares map[int]*share    // by partition
-	result *fetched          // result of the page read in progress
-	held   int               // bytes of all pages that this subscription has charged to the hub
-	over   bool              // Close was called
+	mu          sync.Mutex
+	next        eventstore.Offset          // the subscription has delivered or skipped all messages before it
+	partitions  map[int]*assignedPartition // by partition
+	result      *pageResult                // result of the page read in progress
+	held        int                        // bytes of all pages that this subscription has charged to the hub
+	closeCalled bool                       // Close was called
 }
 
 // Subscribe begins a subscription. If the request is not valid, the error is an
@@ -66,7 +66,7 @@ func (h *Hub) Subscribe(ctx context.Context, request eventstore.SubscribeRequest
 
 func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest) (*Subscription, error) {
 	s := &Subscription{
-		hub: h, request: request, shares: map[int]*share{0: {}},
+		hub: h, request: request, partitions: map[int]*assignedPartition{0: {}},
 		closed: make(chan struct{}), acked: make(chan struct{}, 1), arrived: make(chan struct{}, 1),
 	}
 	if err := s.check(); err != nil {
@@ -82,9 +82,9 @@ func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest
 		return nil, err
 	}
 	if s.member != nil {
-		s.member.follow(s.passed)
+		s.member.onSkipped(s.skippedRange)
 	}
-	reading, cancel := h.derive()
+	reading, cancel := h.newContext()
 	s.cancel = cancel
 	s.start = func(c streamlog.Cursor, below eventstore.Offset) {
 		if h.reads.begin() {
@@ -163,7 +163,7 @@ func (s *Subscription) attach(ctx context.Context) (err error) {
 	case forgotten && (isAhead(err) || otherEpoch): // the stale ring buffer was discarded, so retry with a new one
 		return s.attach(ctx)
 	case err == nil || errors.Is(err, errRestored):
-		return resubscribe(s.stream.name)
+		return resubscribeError(s.stream.name)
 	default:
 		return err
 	}
@@ -179,10 +179,10 @@ func (s *Subscription) Close() {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.over {
+	if s.closeCalled {
 		return
 	}
-	s.over = true
+	s.closeCalled = true
 	close(s.closed)
 	s.cancel()
 	s.hub.detach(s.ring)

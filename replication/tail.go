@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	connectWithin = 10 * time.Second // connect timeout, because a connection can hang without an error
-	reconnectMin  = 100 * time.Millisecond
-	reconnectMax  = 5 * time.Second
+	connectTimeout = 10 * time.Second // connect timeout, because a connection can hang without an error
+	reconnectMin   = 100 * time.Millisecond
+	reconnectMax   = 5 * time.Second
 )
 
 // TailConfig configures a Tail. URL and Pool are required.
@@ -100,7 +100,7 @@ func NewTail(cfg TailConfig) *Tail {
 	if cfg.Off {
 		reason = "switched off by the setting tail"
 	}
-	t.missing(reason)
+	t.noteNoSlot(reason)
 	return t
 }
 
@@ -125,7 +125,7 @@ func (t *Tail) Run(ctx context.Context) error {
 		}
 		s, err := openSession(ctx, t, config.Replication("leat tail"))
 		if err != nil {
-			return t.unable(ctx, err)
+			return t.noteOpenFailure(ctx, err)
 		}
 		task.Report(nil)
 		return 0, t.read(ctx, s)
@@ -136,7 +136,7 @@ func (t *Tail) Run(ctx context.Context) error {
 // read reads with one slot until this slot ends.
 func (t *Tail) read(ctx context.Context, s *session) error {
 	defer s.close()
-	t.live(s.slot)
+	t.noteLive(s.slot)
 	t.cfg.Sink.Live()
 	err := s.stream(ctx)
 	t.cfg.Sink.Interrupted()
@@ -144,19 +144,19 @@ func (t *Tail) read(ctx context.Context, s *session) error {
 	case ctx.Err() != nil:
 	case errors.Is(err, errUnwanted):
 		s.close() // close the slot before reporting the tail as idle
-		t.rest()
+		t.noteIdle()
 		return nil
 	default:
-		t.lost(reasonOf(err))
+		t.noteSlotLost(reasonOf(err))
 	}
 	return err
 }
 
-// unable records why no session could be opened. A server that is not set up for logical replication is a supported
+// noteOpenFailure records why no session could be opened. A server that is not set up for logical replication is a supported
 // configuration: that is logged once, and does not count as a failure.
-func (t *Tail) unable(ctx context.Context, err error) (pause time.Duration, failure error) {
-	changed := ctx.Err() == nil && t.missing(reasonOf(err))
-	if !isLasting(err) {
+func (t *Tail) noteOpenFailure(ctx context.Context, err error) (pause time.Duration, failure error) {
+	changed := ctx.Err() == nil && t.noteNoSlot(reasonOf(err))
+	if !isPermanent(err) {
 		return 0, err
 	}
 	if changed {
@@ -175,8 +175,8 @@ func reasonOf(err error) string {
 	return err.Error()
 }
 
-// wantedEvery is how often an idle WAL tail checks whether the broker needs it.
-const wantedEvery = 200 * time.Millisecond
+// wantedInterval is how often an idle WAL tail checks whether the broker needs it.
+const wantedInterval = 200 * time.Millisecond
 
 var errUnwanted = errors.New("no client of this broker reads a stream")
 
@@ -185,8 +185,8 @@ func (t *Tail) awaitWanted(ctx context.Context) bool {
 	if ctx.Err() == nil && t.cfg.Wanted() {
 		return true
 	}
-	t.missing(errUnwanted.Error())
-	ticker := time.NewTicker(wantedEvery)
+	t.noteNoSlot(errUnwanted.Error())
+	ticker := time.NewTicker(wantedInterval)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		select {

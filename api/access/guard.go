@@ -24,7 +24,7 @@ const (
 	refreshInterval    = 500 * time.Millisecond // interval of polling for changes made by other brokers
 	minRefreshInterval = 100 * time.Millisecond // minimum interval between refreshes caused by unknown tokens
 	refreshTimeout     = 2 * time.Second
-	noteEvery          = time.Minute // interval of storing the last-used times of tokens
+	tokenUseInterval   = time.Minute // interval of storing the last-used times of tokens
 )
 
 // Config holds the dependencies and settings of a Guard.
@@ -45,10 +45,10 @@ type Guard struct {
 	began  time.Time
 	clock  atomic.Int64 // the database's time when the guard was created, in Unix nanoseconds
 
-	looking sync.Mutex // held during a refresh; protects the next two fields
-	looked  time.Time  // start of the last refresh
-	failed  error      // error of the last refresh
-	task    supervise.Task
+	refreshMu   sync.Mutex // held during a refresh; protects the next two fields
+	lastRefresh time.Time  // start of the last refresh
+	failed      error      // error of the last refresh
+	task        supervise.Task
 
 	issuer        *issuer // nil unless OIDC is configured
 	passwords     passwords
@@ -101,15 +101,15 @@ func (g *Guard) now() time.Time { return time.Unix(0, g.clock.Load()).Add(time.S
 
 // Refresh reads users and tokens if they have changed. Then it ends the connections of users that have lost their rights.
 func (g *Guard) Refresh(ctx context.Context) error {
-	g.looking.Lock()
-	defer g.looking.Unlock()
+	g.refreshMu.Lock()
+	defer g.refreshMu.Unlock()
 	return g.refresh(ctx)
 }
 
 // refresh reloads the users and tokens if they have changed. While the database is unavailable, the guard keeps its
 // last snapshot. The caller holds the g.looking mutex.
 func (g *Guard) refresh(ctx context.Context) error {
-	g.looked = time.Now()
+	g.lastRefresh = time.Now()
 	err := g.read(ctx)
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		g.task.Report(err)
@@ -164,12 +164,12 @@ func (g *Guard) read(ctx context.Context) error {
 // guard cannot tell whether an unknown token is invalid.
 func (g *Guard) refreshThrottled(ctx context.Context) error {
 	asked := time.Now()
-	g.looking.Lock()
-	defer g.looking.Unlock()
-	if g.looked.After(asked) {
+	g.refreshMu.Lock()
+	defer g.refreshMu.Unlock()
+	if g.lastRefresh.After(asked) {
 		return g.failed
 	}
-	<-time.After(minRefreshInterval - time.Since(g.looked))                        // limits the database load from invalid tokens
+	<-time.After(minRefreshInterval - time.Since(g.lastRefresh))                   // limits the database load from invalid tokens
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout) // not cancelled with this request: others share the refresh
 	defer cancel()
 	return g.refresh(ctx)
@@ -199,7 +199,7 @@ func (g *Guard) watch(ctx context.Context) {
 		bounded, cancel := context.WithTimeout(ctx, refreshTimeout)
 		_ = g.Refresh(bounded) // Refresh logs the error
 		cancel()
-		if now := g.now(); now.Sub(noted) >= noteEvery {
+		if now := g.now(); now.Sub(noted) >= tokenUseInterval {
 			g.recordTokenUse(ctx, noted)
 			noted = now
 		}
@@ -238,11 +238,11 @@ func (g *Guard) recordTokenUse(ctx context.Context, since time.Time) {
 
 // Identity is an authenticated user. The zero value stands for a client of a broker without users.
 type Identity struct {
-	User     string    // user name, or the subject of an OIDC token
-	claims   []string  // OIDC claims that mapped to users at login; nil for a local user
-	login    string    // id of the token or session; "" for other credentials
-	password string    // hash of the password; "" for other credentials
-	ends     time.Time // expiry of the certificate or OIDC token; zero for other credentials
+	User      string    // user name, or the subject of an OIDC token
+	claims    []string  // OIDC claims that mapped to users at login; nil for a local user
+	login     string    // id of the token or session; "" for other credentials
+	password  string    // hash of the password; "" for other credentials
+	expiresAt time.Time // expiry of the certificate or OIDC token; zero for other credentials
 }
 
 // Login returns the id of the token or session, or "" for other credentials.
@@ -259,7 +259,7 @@ func (g *Guard) Check(id Identity, need Right, channel string) error {
 	switch {
 	case err != nil:
 		return err
-	case u.may(need, channel):
+	case u.hasRight(need, channel):
 		return nil
 	case channel == "" && need&OnChannel != 0:
 		return eventstore.NewError(api.Forbidden, "The user %s needs the right %s on all channels (#).", id.User, need)
@@ -286,8 +286,8 @@ func (g *Guard) Scope(id Identity) string {
 // credentials.
 func (i Identity) Session(secret commands.Secret) commands.SessionSpec {
 	spec := commands.SessionSpec{User: i.User, Claims: i.claims, Login: i.login, Secret: secret}
-	if !i.ends.IsZero() {
-		spec.Until = &i.ends
+	if !i.expiresAt.IsZero() {
+		spec.Until = &i.expiresAt
 	}
 	return spec
 }
@@ -330,7 +330,7 @@ func (s *state) user(id Identity) *user {
 			}
 		}
 	}
-	return together(id.User, all)
+	return mergeUsers(id.User, all)
 }
 
 // valid returns the user of an identity whose credentials are still valid.
@@ -353,7 +353,7 @@ func (s *state) valid(id Identity, now time.Time) (*user, error) {
 		return nil, unauthenticated("The user %s is disabled.", id.User)
 	case id.password != "" && id.password != u.Password:
 		return nil, unauthenticated("The password of the user %s was changed.", id.User)
-	case !id.ends.IsZero() && now.After(id.ends):
+	case !id.expiresAt.IsZero() && now.After(id.expiresAt):
 		return nil, expired("The client's certificate, or its token, has expired.")
 	}
 	return u, nil

@@ -96,7 +96,7 @@ func (g *Guard) byCertificate(c *x509.Certificate) (Identity, error) {
 	if s.users[name] == nil {
 		return Identity{}, unauthenticated("There is no user with the common name of the client's certificate.")
 	}
-	identity := Identity{User: name, ends: c.NotAfter}
+	identity := Identity{User: name, expiresAt: c.NotAfter}
 	_, err := s.valid(identity, g.now())
 	return identity, err
 }
@@ -163,7 +163,7 @@ func (g *Guard) bySecret(ctx context.Context, text string) (Identity, error) {
 
 // byIssuer authenticates a token from the OIDC issuer.
 func (g *Guard) byIssuer(ctx context.Context, token string) (Identity, error) {
-	who, err := g.issuer.owner(ctx, token)
+	who, err := g.issuer.subjectOf(ctx, token)
 	if err != nil {
 		return Identity{}, err
 	}
@@ -171,8 +171,8 @@ func (g *Guard) byIssuer(ctx context.Context, token string) (Identity, error) {
 }
 
 // admit returns the identity of an OIDC subject. At least one of its claims must map to a user of the broker.
-func (s *state) admit(who person) (Identity, error) {
-	identity := Identity{User: who.name, claims: []string{}, ends: who.ends}
+func (s *state) admit(who oidcSubject) (Identity, error) {
+	identity := Identity{User: who.name, claims: []string{}, expiresAt: who.expiresAt}
 	for _, claim := range who.claims {
 		if len(s.claims[claim]) > 0 {
 			identity.claims = append(identity.claims, claim)
@@ -221,7 +221,7 @@ func (g *Guard) byTicket(ctx context.Context, text string) (Identity, error) {
 	return identity, err
 }
 
-const rememberFor = 5 * time.Minute
+const passwordCacheTTL = 5 * time.Minute
 
 // passwords caches verified passwords for a few minutes, because verifying one takes 30 ms.
 type passwords struct {
@@ -266,14 +266,14 @@ func (p *passwords) remember(key [sha256.Size]byte, name, address string) {
 	if len(p.known) >= maxKeys {
 		clear(p.known)
 	}
-	p.known[key] = time.Now().Add(rememberFor)
+	p.known[key] = time.Now().Add(passwordCacheTTL)
 }
 
 var errWrongPassword = unauthenticated("The name or the password is wrong.")
 
 // byPassword verifies a password. An unknown user gets the same result and timing as a wrong password.
 func (g *Guard) byPassword(ctx context.Context, name, password, address string) (Identity, error) {
-	id := g.named(name)
+	id := g.identityByName(name)
 	if key := g.passwords.keyOf(name, id.password, password); !g.passwords.knows(key) {
 		// Concurrent requests with the same credentials share one password verification.
 		checked, err, _ := g.passwords.checks.Do(string(key[:]), func() (any, error) { return g.checkPassword(ctx, name, password, address) })
@@ -286,9 +286,9 @@ func (g *Guard) byPassword(ctx context.Context, name, password, address string) 
 	return id, err
 }
 
-// named returns the identity to check a password against. For an unknown user the identity has no name, because the
+// identityByName returns the identity to check a password against. For an unknown user the identity has no name, because the
 // given name may be a password typed into the wrong field.
-func (g *Guard) named(name string) Identity {
+func (g *Guard) identityByName(name string) Identity {
 	if u := g.state.Load().users[name]; u != nil {
 		return Identity{User: name, password: u.Password}
 	}
@@ -298,10 +298,10 @@ func (g *Guard) named(name string) Identity {
 func (g *Guard) checkPassword(ctx context.Context, name, password, address string) (Identity, error) {
 	p := &g.passwords
 	if err := p.take(name, address); err != nil {
-		return g.named(name), err
+		return g.identityByName(name), err
 	}
 	looked := g.refreshThrottled(ctx) // reload users even if this one is known, so that timing does not reveal who exists
-	id := g.named(name)
+	id := g.identityByName(name)
 	if !commands.CheckPassword(id.password, password) {
 		return id, cmp.Or(looked, errWrongPassword)
 	}

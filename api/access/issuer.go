@@ -34,9 +34,9 @@ type Issuer struct {
 }
 
 const (
-	issuerWithin = 5 * time.Second
-	maxTokens    = 1000             // capacity of the cache of verified tokens
-	leeway       = 30 * time.Second // tolerated clock skew
+	issuerTimeout = 5 * time.Second
+	maxTokens     = 1000             // capacity of the cache of verified tokens
+	leeway        = 30 * time.Second // tolerated clock skew
 	// ssoSessionLifetime is the lifetime of a single sign-on session, after which the browser must authenticate again.
 	ssoSessionLifetime = time.Hour
 )
@@ -49,13 +49,13 @@ var algorithms = []string{
 // issuer checks the tokens of an Issuer.
 type issuer struct {
 	Issuer
-	now    func() time.Time
-	http   *http.Client
-	asking singleflight.Group
-	told   sync.Map // cached *discovery results, by issuer URL
+	now         func() time.Time
+	http        *http.Client
+	discovering singleflight.Group
+	discoveries sync.Map // cached *discovery results, by issuer URL
 
 	mu    sync.Mutex
-	known map[[sha256.Size]byte]person // cache by token digest, because verifying takes 0.5 ms
+	known map[[sha256.Size]byte]oidcSubject // cache by token digest, because verifying takes 0.5 ms
 }
 
 // discovery holds the results of OIDC discovery.
@@ -66,27 +66,27 @@ type discovery struct {
 	keys     oidc.KeySet
 }
 
-// person is the subject of an OIDC token.
-type person struct {
-	name   string
-	claims []string // name=value pairs, such as groups=platform
-	ends   time.Time
+// oidcSubject is the subject of an OIDC token.
+type oidcSubject struct {
+	name      string
+	claims    []string // name=value pairs, such as groups=platform
+	expiresAt time.Time
 }
 
 func newIssuer(config Issuer, now func() time.Time) *issuer {
 	if config.URL == "" {
 		return nil
 	}
-	client := &http.Client{Timeout: issuerWithin, Transport: keyTransport{config, newLimiter(5, time.Second)}}
-	return &issuer{Issuer: config, now: now, http: client, known: map[[sha256.Size]byte]person{}}
+	client := &http.Client{Timeout: issuerTimeout, Transport: keyTransport{config, newLimiter(5, time.Second)}}
+	return &issuer{Issuer: config, now: now, http: client, known: map[[sha256.Size]byte]oidcSubject{}}
 }
 
 // discover fetches the issuer's discovery document, and caches it after the first success.
 func (i *issuer) discover(url string) (*discovery, error) {
-	if told, ok := i.told.Load(url); ok {
+	if told, ok := i.discoveries.Load(url); ok {
 		return told.(*discovery), nil
 	}
-	told, err, _ := i.asking.Do(url, func() (any, error) {
+	told, err, _ := i.discovering.Do(url, func() (any, error) {
 		ctx := oidc.ClientContext(context.Background(), i.http)
 		if url != i.URL { // allow an issuer mismatch: Microsoft Entra's v1.0 discovery names another host
 			ctx = oidc.InsecureIssuerURLContext(ctx, url)
@@ -109,11 +109,11 @@ func (i *issuer) discover(url string) (*discovery, error) {
 				told.scopes = append(told.scopes, scope)
 			}
 		}
-		i.told.Store(url, told)
+		i.discoveries.Store(url, told)
 		return told, nil
 	})
 	if err != nil {
-		return nil, issuerAway(err)
+		return nil, issuerUnavailable(err)
 	}
 	return told.(*discovery), nil
 }
@@ -131,7 +131,7 @@ func (g *Guard) probeIssuer(ctx context.Context) {
 	}
 }
 
-func issuerAway(cause error) error {
+func issuerUnavailable(cause error) error {
 	e := eventstore.NewError(api.IssuerUnavailable, "The broker cannot reach the issuer of the token now.")
 	e.Cause = cause
 	return e
@@ -140,14 +140,14 @@ func issuerAway(cause error) error {
 // keySet records whether fetching the issuer's keys failed, which the verifier's error does not reveal.
 type keySet struct {
 	oidc.KeySet
-	away error
+	fetchErr error
 }
 
 // VerifySignature checks a signature.
 func (k *keySet) VerifySignature(ctx context.Context, token string) ([]byte, error) {
 	payload, err := k.KeySet.VerifySignature(ctx, token)
 	if errors.Unwrap(err) != nil { // fetching the keys failed; the error for a bad signature wraps nothing
-		k.away = err
+		k.fetchErr = err
 	}
 	return payload, err
 }
@@ -176,29 +176,29 @@ func (i *issuer) verifyIssued(ctx context.Context, text string) (*oidc.IDToken, 
 		SkipClientIDCheck: true, SupportedSigningAlgs: algorithms, Now: func() time.Time { return i.now().Add(-leeway) },
 	}).Verify(ctx, text)
 	switch {
-	case keys.away != nil:
-		return nil, issuerAway(keys.away)
+	case keys.fetchErr != nil:
+		return nil, issuerUnavailable(keys.fetchErr)
 	case err != nil:
 		return nil, unauthenticated("The token is not valid: %.300s.", strings.TrimPrefix(err.Error(), "oidc: "))
 	}
 	return token, nil
 }
 
-// owner verifies a token and returns its subject.
-func (i *issuer) owner(ctx context.Context, text string) (person, error) {
+// subjectOf verifies a token and returns its subject.
+func (i *issuer) subjectOf(ctx context.Context, text string) (oidcSubject, error) {
 	key := sha256.Sum256([]byte(text))
 	i.mu.Lock()
 	who, found := i.known[key]
 	i.mu.Unlock()
-	if found && i.now().Before(who.ends) {
+	if found && i.now().Before(who.expiresAt) {
 		return who, nil
 	}
 	token, err := i.verify(ctx, text)
 	if err != nil {
-		return person{}, err
+		return oidcSubject{}, err
 	}
 	if who, err = i.personOf(token); err != nil {
-		return person{}, err
+		return oidcSubject{}, err
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -214,14 +214,14 @@ func (i *issuer) owner(ctx context.Context, text string) (person, error) {
 const maxPerson = 200
 
 // personOf extracts the subject and its claims from a verified token.
-func (i *issuer) personOf(token *oidc.IDToken) (person, error) {
+func (i *issuer) personOf(token *oidc.IDToken) (oidcSubject, error) {
 	var payload json.RawMessage
 	err := token.Claims(&payload)
 	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.UseNumber() // so that large numbers keep their text
 	claims := map[string]any{}
 	if err = errors.Join(err, decoder.Decode(&claims)); err != nil {
-		return person{}, err
+		return oidcSubject{}, err
 	}
 	if unverifiedEmail(claims) {
 		delete(claims, "email")
@@ -230,26 +230,26 @@ func (i *issuer) personOf(token *oidc.IDToken) (person, error) {
 	// The colon rules out a clash with a user name. Slashes are escaped because actors have the form user/client.
 	name = "oidc:" + strings.NewReplacer("%", "%25", "/", "%2F").Replace(name)
 	if token.Subject == "" || len(name) > maxPerson || !eventstore.IsLabel(name) {
-		return person{}, unauthenticated("The token does not name its owner for the log by a text of up to %d bytes. leat serve --oidc-name chooses another claim.", maxPerson)
+		return oidcSubject{}, unauthenticated("The token does not name its owner for the log by a text of up to %d bytes. leat serve --oidc-name chooses another claim.", maxPerson)
 	}
-	list := flatten("", claims, nil)
+	list := flattenClaims("", claims, nil)
 	slices.Sort(list)
-	return person{name: name, claims: slices.Compact(list), ends: token.Expiry.Add(leeway)}, nil
+	return oidcSubject{name: name, claims: slices.Compact(list), expiresAt: token.Expiry.Add(leeway)}, nil
 }
 
-// flatten lists claims as name=value. An array yields one entry per item, and nested claims get dotted names.
-func flatten(name string, value any, list []string) []string {
+// flattenClaims lists claims as name=value. An array yields one entry per item, and nested claims get dotted names.
+func flattenClaims(name string, value any, list []string) []string {
 	switch value := value.(type) {
 	case map[string]any:
 		for key, inner := range value {
 			if name != "" {
 				key = name + "." + key
 			}
-			list = flatten(key, inner, list)
+			list = flattenClaims(key, inner, list)
 		}
 	case []any:
 		for _, item := range value {
-			list = flatten(name, item, list)
+			list = flattenClaims(name, item, list)
 		}
 	default:
 		list = append(list, fmt.Sprint(name, "=", value))

@@ -12,8 +12,8 @@ import (
 	"github.com/coreos/go-oidc/v3/oidc"
 )
 
-// hints are unverified claims, used only to select how a token is verified.
-type hints struct {
+// unverifiedClaims are unverified claims, used only to select how a token is verified.
+type unverifiedClaims struct {
 	Issuer      string `json:"iss"`
 	Version     any    `json:"ver"`
 	Party       string `json:"azp"`
@@ -21,7 +21,7 @@ type hints struct {
 	ClientRoles any    `json:"resource_access"`
 }
 
-func hintsOf(token string) (h hints) {
+func hintsOf(token string) (h unverifiedClaims) {
 	_, rest, _ := strings.Cut(token, ".")
 	encoded, _, _ := strings.Cut(rest, ".")
 	if payload, err := base64.RawURLEncoding.DecodeString(encoded); err == nil {
@@ -33,7 +33,7 @@ func hintsOf(token string) (h hints) {
 // entraV1 returns the URL to use for OIDC discovery if the token is a v1.0 token of the configured Microsoft Entra
 // tenant, and "" otherwise. By default, even Entra's v2.0 endpoint issues v1.0 access tokens, whose issuer is
 // https://sts.windows.net/TENANT/.
-func (i *issuer) entraV1(h hints) string {
+func (i *issuer) entraV1(h unverifiedClaims) string {
 	tenant, v2 := strings.CutSuffix(i.URL, "/v2.0")
 	if !v2 || h.Version != "1.0" {
 		return ""
@@ -56,7 +56,7 @@ func (i *issuer) keycloakRoles(ctx context.Context, access string, id *oidc.IDTo
 	if token, err := i.verifyIssued(ctx, access); err != nil || token.Subject != id.Subject {
 		return nil
 	}
-	return flatten("resource_access", h.ClientRoles, flatten("realm_access", h.RealmRoles, nil))
+	return flattenClaims("resource_access", h.ClientRoles, flattenClaims("realm_access", h.RealmRoles, nil))
 }
 
 // nameOf returns the first of the configured claims that a token has, or "".

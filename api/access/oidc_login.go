@@ -52,9 +52,9 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	}
 	transport, err := g.issuer.transport()
 	if err != nil {
-		return Identity{}, issuerAway(err)
+		return Identity{}, issuerUnavailable(err)
 	}
-	ctx = oidc.ClientContext(ctx, &http.Client{Timeout: issuerWithin, Transport: transport})
+	ctx = oidc.ClientContext(ctx, &http.Client{Timeout: issuerTimeout, Transport: transport})
 	response, err := client.Exchange(ctx, code, oauth2.VerifierOption(l.Verifier))
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok && refusal.Response.StatusCode < http.StatusInternalServerError {
 		e := eventstore.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", refusal.ErrorCode)
@@ -62,7 +62,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 		return Identity{}, e
 	}
 	if err != nil {
-		return Identity{}, issuerAway(err)
+		return Identity{}, issuerUnavailable(err)
 	}
 	text, _ := response.Extra("id_token").(string)
 	token, err := g.issuer.verify(ctx, text)
@@ -77,7 +77,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 		return Identity{}, err
 	}
 	who.claims = slices.Compact(slices.Sorted(slices.Values(append(who.claims, g.issuer.keycloakRoles(ctx, response.AccessToken, token)...))))
-	who.ends = g.now().Add(ssoSessionLifetime)
+	who.expiresAt = g.now().Add(ssoSessionLifetime)
 	return g.state.Load().admit(who)
 }
 

@@ -24,7 +24,7 @@ func (g *Guard) Hold(parent context.Context, id Identity, need Right, channel st
 	g.mu.Lock()
 	g.holds[h] = struct{}{}
 	g.mu.Unlock()
-	if err := g.lost(h); err != nil { // the right may have been revoked since the last check
+	if err := g.checkAuthorized(h); err != nil { // the right may have been revoked since the last check
 		end(err)
 	}
 	return ctx, func() {
@@ -35,9 +35,9 @@ func (g *Guard) Hold(parent context.Context, id Identity, need Right, channel st
 	}
 }
 
-// lost returns an error if the connection is no longer authorized. If its credentials have merely expired, the error is
+// checkAuthorized returns an error if the connection is no longer authorized. If its credentials have merely expired, the error is
 // TokenExpired, which tells the client to reconnect with new ones.
-func (g *Guard) lost(h *hold) error {
+func (g *Guard) checkAuthorized(h *hold) error {
 	err := g.Check(h.id, h.need, h.channel)
 	if errors.Is(err, errExpired) {
 		return eventstore.NewError(api.TokenExpired, "The token or session has expired: connect again with a new one.")
@@ -50,7 +50,7 @@ func (g *Guard) endHolds() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for h := range g.holds {
-		if err := g.lost(h); err != nil {
+		if err := g.checkAuthorized(h); err != nil {
 			h.end(err)
 		}
 	}

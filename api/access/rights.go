@@ -68,14 +68,14 @@ var roleRights = map[string]Right{
 // user is a user with its rights.
 type user struct {
 	queries.User
-	role Right        // rights that apply everywhere
-	some []permission // rights on matching channels
+	role        Right        // rights that apply everywhere
+	permissions []permission // rights on matching channels
 }
 
 type permission struct {
-	pattern eventstore.Pattern
-	all     bool // the pattern matches every name
-	rights  Right
+	pattern    eventstore.Pattern
+	matchesAll bool // the pattern matches every name
+	rights     Right
 }
 
 func userOf(u queries.User) (*user, error) {
@@ -85,7 +85,7 @@ func userOf(u queries.User) (*user, error) {
 		if err != nil {
 			return nil, err
 		}
-		one := permission{pattern: pattern, all: p.Channels == "#"}
+		one := permission{pattern: pattern, matchesAll: p.Channels == "#"}
 		for right, name := range rightNames {
 			for _, given := range p.Rights {
 				if given == name {
@@ -93,13 +93,13 @@ func userOf(u queries.User) (*user, error) {
 				}
 			}
 		}
-		made.some = append(made.some, one)
+		made.permissions = append(made.permissions, one)
 	}
 	return made, nil
 }
 
-// together returns a user that has the rights of all these users, or nil if there are none.
-func together(name string, users []*user) *user {
+// mergeUsers returns a user that has the rights of all these users, or nil if there are none.
+func mergeUsers(name string, users []*user) *user {
 	if len(users) == 0 {
 		return nil
 	}
@@ -108,23 +108,23 @@ func together(name string, users []*user) *user {
 		if u.role > sum.role { // keep the highest role, which includes the rights of all lower ones
 			sum.role, sum.Role = u.role, u.Role
 		}
-		sum.some = append(sum.some, u.some...)
+		sum.permissions = append(sum.permissions, u.permissions...)
 		sum.Permissions = append(sum.Permissions, u.Permissions...)
 	}
 	return sum
 }
 
-// may reports whether the user has one of the rights on a channel. "" stands for all channels.
-func (u *user) may(need Right, channel string) bool {
+// hasRight reports whether the user has one of the rights on a channel. "" stands for all channels.
+func (u *user) hasRight(need Right, channel string) bool {
 	if need == OnChannel {
 		need |= Cancel // the value of the exported constant cannot change
 	}
 	if u.role&need != 0 {
 		return true
 	}
-	for i := range u.some {
-		p := &u.some[i]
-		if p.rights&need != 0 && (p.all || channel != "" && p.pattern.Match(channel)) {
+	for i := range u.permissions {
+		p := &u.permissions[i]
+		if p.rights&need != 0 && (p.matchesAll || channel != "" && p.pattern.Match(channel)) {
 			return true
 		}
 	}

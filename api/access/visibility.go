@@ -51,7 +51,7 @@ func (g *Guard) Excluded(id Identity, vhost string) bool {
 		return false
 	}
 	u := s.user(id)
-	return u == nil || u.role&OnChannel == 0 && !slices.ContainsFunc(u.some, func(p permission) bool {
+	return u == nil || u.role&OnChannel == 0 && !slices.ContainsFunc(u.permissions, func(p permission) bool {
 		return matchesBelow(p.pattern.String(), rabbitmq.Prefix(vhost))
 	})
 }
@@ -78,7 +78,7 @@ func (g *Guard) SeesAllMetrics(id Identity) bool {
 		return true
 	}
 	s := g.state.Load()
-	if u, err := s.valid(id, g.now()); err != nil || len(u.some) > 0 {
+	if u, err := s.valid(id, g.now()); err != nil || len(u.permissions) > 0 {
 		return false
 	}
 	for vhost := range s.vhosts {

@@ -115,8 +115,8 @@ func valuesOf(arguments codec.Table) map[string]any {
 	return values
 }
 
-// compared normalizes the arguments of a binding to the form in which a headers exchange matches them.
-func compared(arguments codec.Table) codec.Table {
+// normalizeBindingArguments normalizes the arguments of a binding to the form in which a headers exchange matches them.
+func normalizeBindingArguments(arguments codec.Table) codec.Table {
 	values := slices.Clone(arguments)
 	for i, f := range values {
 		if f.Name != "x-match" { // x-match must be a string

@@ -8,19 +8,19 @@ import (
 )
 
 const (
-	copyCost          = 8 << 10         // memory charged per CC or BCC key, which may need a goroutine
-	mostCached        = 2 << 10         // maximum size of the properties that a channel caches, in bytes
-	mostConsumers     = 10_000          // maximum consumers per connection
-	budgetWaitTimeout = 5 * time.Second // how long a connection that holds memory waits for more
-	bodyStall         = time.Minute     // timeout between the frames of a message
+	copyCost            = 8 << 10         // memory charged per CC or BCC key, which may need a goroutine
+	maxCachedProperties = 2 << 10         // maximum size of the properties that a channel caches, in bytes
+	maxConsumers        = 10_000          // maximum consumers per connection
+	budgetWaitTimeout   = 5 * time.Second // how long a connection that holds memory waits for more
+	bodyStall           = time.Minute     // timeout between the frames of a message
 )
 
-// admit reserves memory for a message when its header arrives, before its body is read.
+// reserveMemory reserves memory for a message when its header arrives, before its body is read.
 //
 // If the broker's memory budget is exhausted, the connection is blocked. A connection that holds no memory waits
 // indefinitely. Connections with a transaction or another incomplete message could deadlock each other, so they time
 // out and free the channel's memory.
-func (ch *channel) admit(p *publishing) error {
+func (ch *channel) reserveMemory(p *publishing) error {
 	c, share := ch.connection, ch.connection.server.Budget.Share()
 	cost := int64(p.size + len(p.properties) + len(p.message.Headers) + len(p.exchange) + len(p.key) + len(p.copies)*copyCost + budget.Message)
 	if c.account.Held()+cost <= share && ch.charge(cost) == nil {
@@ -52,17 +52,17 @@ func (ch *channel) charge(cost int64) (err error) {
 	return err
 }
 
-// discharge drops the channel's incomplete and uncommitted messages, and returns their memory to the budget.
-func (ch *channel) discharge() {
+// releaseMemory drops the channel's incomplete and uncommitted messages, and returns their memory to the budget.
+func (ch *channel) releaseMemory() {
 	if ch.tx != nil {
 		ch.tx.published = nil
 	}
 	ch.connection.account.Release(ch.charged)
 	ch.content, ch.charged = nil, 0
-	ch.progress.Store(idleBody)
+	ch.bodyIdleTicks.Store(idleBody)
 }
 
-// Values of channel.progress: whether a message body is being received. Greater values count the seconds since its last
+// Values of channel.bodyIdleTicks: whether a message body is being received. Greater values count the seconds since its last
 // frame.
 const (
 	idleBody   = 0
@@ -75,7 +75,7 @@ func (c *connection) stalled() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, ch := range c.channels {
-		if n := ch.progress.Load(); n != idleBody && ch.progress.CompareAndSwap(n, n+1) && time.Duration(n)*time.Second > bodyStall {
+		if n := ch.bodyIdleTicks.Load(); n != idleBody && ch.bodyIdleTicks.CompareAndSwap(n, n+1) && time.Duration(n)*time.Second > bodyStall {
 			return true
 		}
 	}
@@ -90,8 +90,8 @@ func (c *connection) admitConsumer() error {
 		n += len(ch.consumers)
 		ch.mu.Unlock()
 	}
-	if n >= mostConsumers {
-		return refuse(preconditionFailed, "the connection has reached its limit of %d consumers", mostConsumers)
+	if n >= maxConsumers {
+		return refuse(preconditionFailed, "the connection has reached its limit of %d consumers", maxConsumers)
 	}
 	return nil
 }

@@ -71,13 +71,13 @@ func takeCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
 // id. Another header names their log.
 func (m *outgoing) addCauses(log eventstore.LogID) {
 	if log != "" && (m.causedBy != nil || m.from.causes) {
-		m.more = append(m.more, codec.Field{Name: api.CauseLogHeader, Value: string(log)})
+		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: api.CauseLogHeader, Value: string(log)})
 	}
 	if m.causedBy != nil {
-		m.more = append(m.more, codec.Field{Name: api.CausedByHeader, Value: api.FormatCauses(m.causedBy)})
+		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: api.CausedByHeader, Value: api.FormatCauses(m.causedBy)})
 	}
 	if m.from.causes {
-		m.more = append(m.more, codec.Field{Name: messageIDHeader, Value: int64(m.id)})
+		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: messageIDHeader, Value: int64(m.id)})
 	}
 }
 
@@ -102,7 +102,7 @@ func (c *connection) causeGuard() func(channel string) error {
 // recordsCause reports whether all acks of a transaction come from consumers that opted in to cause tracking.
 func recordsCause(list []settled) bool {
 	for _, s := range list {
-		if s.how == acked && (!s.from.causes || !s.acksInQueue()) {
+		if s.kind == acked && (!s.from.causes || !s.acksInQueue()) {
 			return false
 		}
 	}

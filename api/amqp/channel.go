@@ -14,25 +14,25 @@ import (
 // channel is an AMQP channel, a session within a connection. The fields declared before the mutex belong to the
 // goroutine that reads the connection.
 type channel struct {
-	connection *connection
-	id         uint16
-	confirming bool
-	published  uint64       // number of publishes since confirm.select
-	tx         *transaction // nil unless in transaction mode
-	prefetch   int          // prefetch limit for new consumers; 0: no limit
-	queue      string       // last declared queue, the default for an empty name
-	replies    string       // queue for direct replies, if the client has one
-	content    *publishing  // message whose content is being received
-	last       lastContent
-	charged    int64        // bytes of the memory budget held by the incomplete message and the open transaction
-	progress   atomic.Int32 // detects a stalled message body: 0 if idle, else 1 + seconds since the last frame
+	connection    *connection
+	id            uint16
+	confirming    bool
+	published     uint64       // number of publishes since confirm.select
+	tx            *transaction // nil unless in transaction mode
+	prefetch      int          // prefetch limit for new consumers; 0: no limit
+	queue         string       // last declared queue, the default for an empty name
+	replies       string       // queue for direct replies, if the client has one
+	content       *publishing  // message whose content is being received
+	last          lastContent
+	charged       int64        // bytes of the memory budget held by the incomplete message and the open transaction
+	bodyIdleTicks atomic.Int32 // detects a stalled message body: 0 if idle, else 1 + seconds since the last frame
 
 	mu          sync.Mutex
 	closing     bool                 // channel.close was sent, and close-ok is pending
 	shared      int                  // global prefetch, shared by all consumers; 0: no limit
 	consumers   map[string]*consumer // active consumers by consumer tag
 	cancelled   []*consumer          // cancelled consumers that still have unacked messages
-	gets        map[string]*source   // queues from which basic.get has taken messages
+	getSources  map[string]*source   // queues from which basic.get has taken messages
 	tag         uint64               // last delivery tag
 	first       uint64               // lower bound of the tags in unacked
 	unacked     map[uint64]delivered
@@ -47,7 +47,7 @@ type transaction struct {
 
 func newChannel(c *connection, id uint16) *channel {
 	return &channel{
-		connection: c, id: id, first: 1, consumers: map[string]*consumer{}, gets: map[string]*source{}, unacked: map[uint64]delivered{},
+		connection: c, id: id, first: 1, consumers: map[string]*consumer{}, getSources: map[string]*source{}, unacked: map[uint64]delivered{},
 	}
 }
 
@@ -57,17 +57,17 @@ func (ch *channel) isClosing() bool {
 	return ch.closing
 }
 
-// do handles an AMQP method.
-func (ch *channel) do(m codec.Method) error { //nolint:cyclop // one case for each method
+// handleMethod handles an AMQP method.
+func (ch *channel) handleMethod(m codec.Method) error { //nolint:cyclop // one case for each method
 	switch m := m.(type) {
 	case *codec.BasicPublish:
 		return ch.publish(m)
 	case *codec.BasicAck:
 		return ch.settle(m.DeliveryTag, m.Multiple, acked)
 	case *codec.BasicNack:
-		return ch.settle(m.DeliveryTag, m.Multiple, howOf(m.Requeue))
+		return ch.settle(m.DeliveryTag, m.Multiple, settlementKindOf(m.Requeue))
 	case *codec.BasicReject:
-		return ch.settle(m.DeliveryTag, false, howOf(m.Requeue))
+		return ch.settle(m.DeliveryTag, false, settlementKindOf(m.Requeue))
 	case *codec.BasicQos:
 		return ch.qos(m)
 	case *codec.ChannelOpen:
@@ -177,7 +177,7 @@ func (ch *channel) sources() (all []*source) {
 	for _, c := range ch.cancelled {
 		all = append(all, &c.source)
 	}
-	for _, s := range ch.gets {
+	for _, s := range ch.getSources {
 		all = append(all, s)
 	}
 	return all
@@ -185,7 +185,7 @@ func (ch *channel) sources() (all []*source) {
 
 // fail closes the channel with an error. The client must reply with close-ok.
 func (ch *channel) fail(f *fault) {
-	ch.discharge()
+	ch.releaseMemory()
 	ch.mu.Lock()
 	closing := ch.closing
 	ch.closing = true
@@ -278,7 +278,7 @@ func (ch *channel) rollback() error {
 	if ch.tx == nil {
 		return refuse(preconditionFailed, "channel is not transactional")
 	}
-	ch.discharge()
+	ch.releaseMemory()
 	ch.rollbackTransaction()
 	return ch.reply(false, &codec.TxRollbackOK{})
 }
@@ -288,7 +288,7 @@ func (ch *channel) rollbackTransaction() {
 	ch.mu.Lock()
 	ch.endUncommitted(ch.tx.settled)
 	for _, s := range ch.tx.settled {
-		ch.keep(s.tag, s.delivered)
+		ch.trackUnacked(s.tag, s.delivered)
 		ch.first = min(ch.first, s.tag)
 	}
 	ch.mu.Unlock()

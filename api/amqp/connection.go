@@ -19,19 +19,19 @@ import (
 )
 
 const (
-	mostChannels  = 2047
-	mostFrame     = 128 << 10
-	leastFrame    = 4096
-	beatEvery     = 60 * time.Second // default heartbeat interval
-	openWithin    = 10 * time.Second
-	closeWithin   = 2 * time.Second  // timeout for close-ok
-	workWithin    = 30 * time.Second // timeout for finishing a disconnected client's requests
-	holdEvery     = 10 * time.Second
-	lease         = 30 * time.Second // lease of deliveries, extended until they are settled
-	firstPause    = 50 * time.Millisecond
-	longestPause  = time.Second
-	maxOfReplies  = 16 << 20 // unsent bytes at which the broker reads no more requests
-	protocolBytes = "AMQP\x00\x00\x09\x01"
+	maxChannels       = 2047
+	maxFrameSize      = 128 << 10
+	minFrameSize      = 4096
+	heartbeatInterval = 60 * time.Second // default heartbeat interval
+	openTimeout       = 10 * time.Second
+	closeTimeout      = 2 * time.Second  // timeout for close-ok
+	drainTimeout      = 30 * time.Second // timeout for finishing a disconnected client's requests
+	holdInterval      = 10 * time.Second
+	lease             = 30 * time.Second // lease of deliveries, extended until they are settled
+	firstPause        = 50 * time.Millisecond
+	longestPause      = time.Second
+	maxOfReplies      = 16 << 20 // unsent bytes at which the broker reads no more requests
+	protocolBytes     = "AMQP\x00\x00\x09\x01"
 )
 
 // connection is one client's AMQP connection. A single goroutine reads its frames. Only that goroutine may access the
@@ -56,20 +56,20 @@ type connection struct {
 	identity   access.Identity // changes under mu, because consumers read it
 	properties codec.Table     // client properties from the handshake
 	frameMax   int
-	beat       time.Duration // heartbeat interval; 0: no heartbeats
+	heartbeat  time.Duration // heartbeat interval; 0: no heartbeats
 	failFast   bool          // fail instead of retrying while the database is unavailable; for HTTP requests
 
-	life    context.Context //nolint:containedctx // of the session, not of a call
-	end     context.CancelCauseFunc
-	work    context.Context //nolint:containedctx // lasts longer than life, for what the client has sent before
-	endWork context.CancelFunc
-	release func() // stops watching for revocation of the user's access
-	heard   atomic.Int64
-	held    atomic.Int64 // time of the last lease extension, in Unix nanoseconds
-	closing sync.Once
+	life         context.Context //nolint:containedctx // of the session, not of a call
+	end          context.CancelCauseFunc
+	work         context.Context //nolint:containedctx // lasts longer than life, for what the client has sent before
+	endWork      context.CancelFunc
+	release      func() // stops watching for revocation of the user's access
+	lastReceived atomic.Int64
+	held         atomic.Int64 // time of the last lease extension, in Unix nanoseconds
+	closing      sync.Once
 
 	evicted   atomic.Bool // an operator has closed the connection
-	declaring sync.Mutex  // held while creating a queue or exchange
+	declareMu sync.Mutex  // held while creating a queue or exchange
 
 	mu        sync.Mutex
 	blocked   int                       // number of operations waiting for the database
@@ -79,11 +79,11 @@ type connection struct {
 
 func newConnection(s *Server, conn net.Conn) *connection {
 	c := &connection{
-		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[target]string{}, frameMax: mostFrame,
+		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[target]string{}, frameMax: maxFrameSize,
 		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]exclusiveQueue{}, id: rand.Text(), release: func() {},
 	}
 	c.account, c.since = s.Budget.Account(), time.Now()
-	c.reader = codec.Reader{Source: conn, FrameMax: mostFrame}
+	c.reader = codec.Reader{Source: conn, FrameMax: maxFrameSize}
 	c.life, c.end = context.WithCancelCause(context.Background())
 	c.work, c.endWork = context.WithCancel(context.Background())
 	return c
@@ -92,10 +92,10 @@ func newConnection(s *Server, conn net.Conn) *connection {
 // serve runs the session.
 func (c *connection) serve() {
 	log := c.server.Logger.With("client", c.conn.RemoteAddr().String())
-	err := guard(c.open)
+	err := recoverPanic(c.open)
 	if err == nil {
 		log.Debug("AMQP connection opened", "user", c.identity.User, "name", c.client, "vhost", c.vhost)
-		err = guard(c.read)
+		err = recoverPanic(c.read)
 	}
 	if !errors.Is(err, io.EOF) && !errors.Is(err, errClosed) {
 		f, known := faultOf(err)
@@ -110,7 +110,7 @@ func (c *connection) serve() {
 		}
 	}
 	c.end(err)
-	timeout := time.AfterFunc(workWithin, c.endWork)
+	timeout := time.AfterFunc(drainTimeout, c.endWork)
 	c.finish()
 	c.account.Close()
 	timeout.Stop()
@@ -122,8 +122,8 @@ func (c *connection) serve() {
 	log.Debug("AMQP connection ended", "reason", err)
 }
 
-// guard converts a panic to an error, so that a bug in one connection does not crash the broker.
-func guard(work func() error) (err error) {
+// recoverPanic converts a panic to an error, so that a bug in one connection does not crash the broker.
+func recoverPanic(work func() error) (err error) {
 	defer func() {
 		if fault := recover(); fault != nil {
 			err = fmt.Errorf("panic: %v\n%s", fault, debug.Stack())
@@ -165,14 +165,14 @@ func (c *connection) next() (codec.Frame, error) {
 	if waiting := c.reader.Waiting(); waiting || c.pending.isLarge() {
 		c.flush()
 		if waiting {
-			c.heard.Store(time.Now().UnixNano())
+			c.lastReceived.Store(time.Now().UnixNano())
 		}
 	}
 	frame, err := c.reader.Next()
 	if broken, ok := errors.AsType[*codec.FrameError](err); ok {
 		return frame, refuse(frameError, "%v", broken)
 	}
-	c.heard.Store(0)
+	c.lastReceived.Store(0)
 	return frame, err
 }
 
@@ -203,7 +203,7 @@ func (c *connection) control(frame codec.Frame) error {
 		c.finish()
 		c.reply(0, &codec.ConnectionCloseOK{})
 		// Let the client close the socket. Some libraries hang if the broker closes it first.
-		_ = c.conn.SetReadDeadline(time.Now().Add(closeWithin))
+		_ = c.conn.SetReadDeadline(time.Now().Add(closeTimeout))
 		_, _ = io.Copy(io.Discard, c.conn)
 		return errClosed
 	case *codec.ConnectionCloseOK:
@@ -219,7 +219,7 @@ func (c *connection) control(frame codec.Frame) error {
 func (c *connection) handle(frame codec.Frame) error {
 	ch := c.channels[frame.Channel]
 	if ch != nil && ch.content != nil && frame.Type != codec.FrameMethod {
-		return c.judge(ch, (*codec.BasicPublish)(nil), ch.receive(frame))
+		return c.handleError(ch, (*codec.BasicPublish)(nil), ch.receive(frame))
 	}
 	m, err := c.method(frame)
 	if err != nil {
@@ -237,7 +237,7 @@ func (c *connection) handle(frame codec.Frame) error {
 		default:
 			return refuse(channelError, "expected 'channel.open'")
 		}
-		if len(c.channels) >= mostChannels {
+		if len(c.channels) >= maxChannels {
 			return refuse(notAllowed, "number of channels opened (%d) has reached the negotiated channel_max", len(c.channels))
 		}
 		c.mu.Lock()
@@ -252,11 +252,11 @@ func (c *connection) handle(frame codec.Frame) error {
 	if ch.isClosing() {
 		return ch.ignore(m)
 	}
-	return c.judge(ch, m, ch.do(m))
+	return c.handleError(ch, m, ch.handleMethod(m))
 }
 
-// judge closes the channel on a channel-level error, and returns connection-level errors.
-func (c *connection) judge(ch *channel, cause codec.Method, err error) error {
+// handleError closes the channel on a channel-level error, and returns connection-level errors.
+func (c *connection) handleError(ch *channel, cause codec.Method, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -288,8 +288,8 @@ func appendMethod(b []byte, channel uint16, m codec.Method) []byte {
 // close sends connection.close with the reason. The client replies with close-ok.
 func (c *connection) close(f *fault) {
 	c.closing.Do(func() {
-		time.AfterFunc(closeWithin, c.cut) // disconnect even if the client never reads or replies
-		time.AfterFunc(workWithin, c.endWork)
+		time.AfterFunc(closeTimeout, c.interrupt) // disconnect even if the client never reads or replies
+		time.AfterFunc(drainTimeout, c.endWork)
 		c.reply(0, &codec.ConnectionClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
 	})
 }
@@ -303,8 +303,8 @@ func (c *connection) evict() {
 	c.evicted.Store(true)
 	c.end(errEvicted)
 	c.close(errEvicted)
-	c.declaring.Lock()
-	defer c.declaring.Unlock()
+	c.declareMu.Lock()
+	defer c.declareMu.Unlock()
 }
 
 // awaitClose reads until the client has closed the connection.
@@ -327,8 +327,8 @@ func isCloseOK(m codec.Method) bool {
 	return ok
 }
 
-// cut interrupts all reads and writes.
-func (c *connection) cut() { _ = c.conn.SetDeadline(time.Unix(1, 0)) }
+// interrupt interrupts all reads and writes.
+func (c *connection) interrupt() { _ = c.conn.SetDeadline(time.Unix(1, 0)) }
 
 // pending buffers publishes that arrive together, so that they share database transactions.
 type pending struct {
@@ -360,21 +360,21 @@ func (c *connection) check(now time.Time) {
 		return // the handshake has its own deadline
 	}
 	since := func(then int64) time.Duration { return now.Sub(time.Unix(0, then)) }
-	if c.beat > 0 {
-		if since(c.out.last.Load()) > c.beat/2 {
-			c.out.beat()
+	if c.heartbeat > 0 {
+		if since(c.out.last.Load()) > c.heartbeat/2 {
+			c.out.sendHeartbeat()
 		}
-		if heard := c.heard.Load(); heard != 0 && since(heard) > 2*c.beat {
-			c.server.Logger.Info("an AMQP client has missed its heartbeats", "client", c.name, "interval", c.beat)
-			c.cut()
+		if heard := c.lastReceived.Load(); heard != 0 && since(heard) > 2*c.heartbeat {
+			c.server.Logger.Info("an AMQP client has missed its heartbeats", "client", c.name, "interval", c.heartbeat)
+			c.interrupt()
 		}
 	}
-	if c.heard.Load() != 0 && c.stalled() {
+	if c.lastReceived.Load() != 0 && c.stalled() {
 		go c.close(refuse(connectionForced, "no frame of an unfinished message has arrived for %v", bodyStall))
 	}
-	if since(c.held.Load()) > holdEvery {
+	if since(c.held.Load()) > holdInterval {
 		c.held.Store(now.UnixNano())
-		go c.hold()
+		go c.extendLeases()
 	}
 }
 
@@ -383,7 +383,7 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 	told := false
 	defer func() {
 		if told {
-			c.block(-1, "")
+			c.countBlocked(-1, "")
 		}
 	}()
 	backoff := supervise.Backoff{Min: firstPause, Max: longestPause}
@@ -394,7 +394,7 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 		}
 		if !told {
 			f, _ := faultOf(err)
-			c.block(1, f.text)
+			c.countBlocked(1, f.text)
 			told = true
 		}
 		if !supervise.Sleep(c.work, pause) {
@@ -403,13 +403,13 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 	}
 }
 
-// block counts the operations that wait for the database. It sends connection.blocked for the first, and
+// countBlocked counts the operations that wait for the database. It sends connection.blocked for the first, and
 // connection.unblocked after the last.
-func (c *connection) block(change int, reason string) {
+func (c *connection) countBlocked(change int, reason string) {
 	c.mu.Lock()
 	before := c.blocked
 	c.blocked += change
-	tell := c.can("connection.blocked") && (before == 0) != (c.blocked == 0)
+	tell := c.hasCapability("connection.blocked") && (before == 0) != (c.blocked == 0)
 	c.mu.Unlock()
 	switch {
 	case tell && change > 0:
@@ -419,8 +419,8 @@ func (c *connection) block(change int, reason string) {
 	}
 }
 
-// can reports whether the client has a capability.
-func (c *connection) can(capability string) bool {
+// hasCapability reports whether the client has a capability.
+func (c *connection) hasCapability(capability string) bool {
 	capabilities, _ := c.properties.Get("capabilities").(codec.Table)
 	able, _ := capabilities.Get(capability).(bool)
 	return able
@@ -429,14 +429,14 @@ func (c *connection) can(capability string) bool {
 // finish cleans up the connection's resources. It sets a write deadline first, because consumers may be blocked writing
 // to a client that has stopped reading.
 func (c *connection) finish() {
-	_ = c.conn.SetWriteDeadline(time.Now().Add(workWithin)) // the next write reports any error
+	_ = c.conn.SetWriteDeadline(time.Now().Add(drainTimeout)) // the next write reports any error
 	c.flush()
 	c.closeChannels()
 	c.deleteExclusive()
 }
 
 func (c *connection) forget(ch *channel) {
-	ch.discharge()
+	ch.releaseMemory()
 	c.mu.Lock()
 	delete(c.channels, ch.id)
 	c.mu.Unlock()

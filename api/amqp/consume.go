@@ -45,7 +45,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	if known {
 		return refuse(notAllowed, "attempt to reuse consumer tag '%s'", m.ConsumerTag)
 	}
-	found, err := ch.consumed(m.Queue)
+	found, err := ch.queueToConsume(m.Queue)
 	if err != nil {
 		return err
 	}
@@ -70,15 +70,15 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	_ = ch.reply(m.NoWait, &codec.BasicConsumeOK{ConsumerTag: c.tag})
 	go func() {
 		defer close(c.ended)
-		if err := guard(run); c.life.Err() == nil {
-			c.lost(err)
+		if err := recoverPanic(run); c.life.Err() == nil {
+			c.endWithError(err)
 		}
 	}()
 	return nil
 }
 
-// consumed finds the queue that a method names, and checks that the client may take its messages.
-func (ch *channel) consumed(queue string) (found commands.Declared, err error) {
+// queueToConsume finds the queue that a method names, and checks that the client may take its messages.
+func (ch *channel) queueToConsume(queue string) (found commands.Declared, err error) {
 	name, err := ch.queueOf(queue)
 	if err != nil {
 		return found, err
@@ -187,7 +187,7 @@ func (c *consumer) push(from *commands.Consumer) error {
 			return err
 		}
 		now := time.Now()
-		ahead = int(min(float64(count)*quickFor.Seconds()/now.Sub(last).Seconds(), mostAhead))
+		ahead = int(min(float64(count)*quickFor.Seconds()/now.Sub(last).Seconds(), maxAhead))
 		last, count = now, len(deliveries)
 		if unsent := c.deliver(c.outgoing(deliveries), slowAfter); len(unsent) > 0 {
 			ahead = 0
@@ -209,11 +209,11 @@ func (c *consumer) releaseUnsent(from *commands.Consumer, unsent []outgoing) err
 const (
 	quickFor  = 30 * time.Millisecond
 	slowAfter = 100 * time.Millisecond
-	mostAhead = 500
+	maxAhead  = 500
 )
 
-// lost ends a consumer whose queue is gone, whose user has lost the right to it, or that an operator has disconnected.
-func (c *consumer) lost(err error) {
+// endWithError ends a consumer whose queue is gone, whose user has lost the right to it, or that an operator has disconnected.
+func (c *consumer) endWithError(err error) {
 	if !isCode(err, eventstore.ChannelNotFound) && !isCode(err, api.Forbidden) && !isCode(err, eventstore.ConsumerDisconnected) &&
 		!isCode(err, eventstore.ShuttingDown) && !errors.Is(err, context.Canceled) {
 		c.connection.server.Logger.Error("an AMQP consumer failed", "client", c.connection.name, "queue", c.queue, "error", err)
@@ -228,7 +228,7 @@ func (c *consumer) lost(err error) {
 		ch.cancelled = append(ch.cancelled, c)
 	}
 	ch.mu.Unlock()
-	if c.connection.can("consumer_cancel_notify") {
+	if c.connection.hasCapability("consumer_cancel_notify") {
 		c.connection.reply(ch.id, &codec.BasicCancel{ConsumerTag: c.tag, NoWait: true})
 	}
 	if !holds {
@@ -245,7 +245,7 @@ func (c *consumer) close() {
 func (c *consumer) leave() {
 	if c.temporary {
 		c.temporary = false
-		c.connection.drop(c.queue, c.queueID)
+		c.connection.deleteAutoDelete(c.queue, c.queueID)
 	}
 }
 
@@ -260,7 +260,7 @@ func (ch *channel) cancel(m *codec.BasicCancel) error {
 		delete(ch.consumers, c.tag)
 		ch.cancelled = append(ch.cancelled, c)
 		ch.mu.Unlock()
-		ch.retire()
+		ch.closeDrainedConsumers()
 		c.leave()
 		if ch.connection.queueName(c.queue) == ch.replies {
 			ch.replies, ch.last = "", lastContent{}
@@ -269,8 +269,8 @@ func (ch *channel) cancel(m *codec.BasicCancel) error {
 	return ch.reply(m.NoWait, &codec.BasicCancelOK{ConsumerTag: m.ConsumerTag})
 }
 
-// retire closes the cancelled consumers that have no unacked messages left.
-func (ch *channel) retire() {
+// closeDrainedConsumers closes the cancelled consumers that have no unacked messages left.
+func (ch *channel) closeDrainedConsumers() {
 	if ch.tx != nil { // keep cancelled consumers: the transaction may still settle their messages
 		return
 	}

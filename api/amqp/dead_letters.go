@@ -95,7 +95,7 @@ func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoing) {
 	count := int64(m.attempt - 1)
 	if count <= 0 {
 		count = quorumRejections(headers)
-		m.again = m.again || count > 0
+		m.redelivered = m.redelivered || count > 0
 	}
 	if count > 0 {
 		p.Headers.Set("x-delivery-count", count)

@@ -39,8 +39,8 @@ func (c *connection) allowDeclaration(ctx context.Context, d declaration) error 
 // create declares a channel under the policies of the virtual host. If another client took the name or changed the
 // policies meanwhile, created is false, and the caller starts over.
 func (c *connection) create(ctx context.Context, actor string, d declaration) (made commands.Declared, created bool, err error) {
-	c.declaring.Lock()
-	defer c.declaring.Unlock()
+	c.declareMu.Lock()
+	defer c.declareMu.Unlock()
 	if c.evicted.Load() {
 		return made, false, errEvicted
 	}

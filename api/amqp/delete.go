@@ -34,14 +34,14 @@ func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
 	return ch.reply(m.NoWait, &codec.QueueDeleteOK{MessageCount: ready})
 }
 
-// sweptWithin limits the wait for a queue's expired messages to be removed, which could last forever while more keep
+// expiryTimeout limits the wait for a queue's expired messages to be removed, which could last forever while more keep
 // expiring.
-const sweptWithin = 5 * time.Second
+const expiryTimeout = 5 * time.Second
 
 // awaitExpiry waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
 // must not be deleted with the queue.
 func (c *connection) awaitExpiry(only commands.Precondition) {
-	ctx, cancel := context.WithTimeout(c.work, sweptWithin)
+	ctx, cancel := context.WithTimeout(c.work, expiryTimeout)
 	defer cancel()
 	for {
 		if expiring, err := c.server.Commands.Expiring(ctx, only.ID, only.Empty); err != nil || !expiring {
@@ -156,8 +156,8 @@ func (c *connection) endExchange(found commands.Declared) error {
 	return c.deleteUnlessUsed(found.Name, commands.Precondition{ID: found.ID, Unlinked: true})
 }
 
-// drop deletes an auto-delete queue that nobody uses any more.
-func (c *connection) drop(name string, id eventstore.ChannelID) {
+// deleteAutoDelete deletes an auto-delete queue that nobody uses any more.
+func (c *connection) deleteAutoDelete(name string, id eventstore.ChannelID) {
 	if err := c.deleteUnlessUsed(name, commands.Precondition{ID: id, Unused: true}); err != nil {
 		c.server.Logger.Warn("delete an auto-delete queue: it will expire instead", "queue", name, "error", err)
 	}

@@ -15,7 +15,7 @@ func (c *consumer) outgoing(deliveries []commands.Delivery) []outgoing {
 		d := &deliveries[i]
 		list[i] = outgoing{
 			delivered: delivered{from: &c.source, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
-			priority: d.Priority, again: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
+			priority: d.Priority, redelivered: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
 			quorum: c.quorum, attempt: d.Attempt, id: d.MessageID, causedBy: d.CausedBy,
 		}
 	}
@@ -30,17 +30,17 @@ type outgoing struct {
 	contentType   string
 	headers       json.RawMessage
 	priority      int
-	again         bool // the redelivered flag; propertiesOf may set it
+	redelivered   bool // the redelivered flag; propertiesOf may set it
 	quorum        bool // the queue is a quorum queue
 	attempt       int
 	publishedTo   string // the Leat channel that the message was published to
 	exchange, key string // exchange and routing key; propertiesOf sets the exchange
 	payload       []byte
-	more          []codec.Field // headers that the broker adds
+	addedHeaders  []codec.Field // headers that the broker adds
 }
 
-// mostAtOnce is roughly how many bytes a consumer writes before it yields the connection to other consumers.
-const mostAtOnce = 128 << 10
+// maxWriteBytes is roughly how many bytes a consumer writes before it yields the connection to other consumers.
+const maxWriteBytes = 128 << 10
 
 // deliver sends messages as the prefetch window allows. It returns the unsent messages if the consumer ends or the
 // window stays full until the timeout.
@@ -52,19 +52,19 @@ func (c *consumer) deliver(list []outgoing, timeout time.Duration) (unsent []out
 			return list
 		}
 		n, size := 0, 0
-		for n < len(list) && n < room && size < mostAtOnce {
+		for n < len(list) && n < room && size < maxWriteBytes {
 			size += len(list[n].payload) + 100
 			n++
 		}
 		if n = c.send(list[:n]); n < 0 {
-			c.connection.cut()
+			c.connection.interrupt()
 			<-c.life.Done()
 			return list
 		}
 		if c.noAck {
-			done := make([]settling, n)
+			done := make([]settlement, n)
 			for i := range done {
-				done[i] = settling{list[i].delivered, acked}
+				done[i] = settlement{list[i].delivered, acked}
 			}
 			c.settle(done)
 		}
@@ -113,16 +113,16 @@ func (c *consumer) takeReturned() bool {
 func (c *consumer) limit() (limit, room int) {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
-	room = c.room()
+	room = c.freeSlots()
 	return c.unsettled + c.uncommitted + room, room
 }
 
-// room returns the number of free slots in the prefetch window. The caller holds the channel's mu.
-func (c *consumer) room() int {
+// freeSlots returns the number of free slots in the prefetch window. The caller holds the channel's mu.
+func (c *consumer) freeSlots() int {
 	room := c.window - c.unsettled - c.uncommitted
 	if ch := c.channel; ch.shared > 0 && !c.noAck {
 		shared := ch.shared - len(ch.unacked) - ch.uncommitted
-		for _, got := range ch.gets { // messages from basic.get do not count against prefetch
+		for _, got := range ch.getSources { // messages from basic.get do not count against prefetch
 			shared += got.unsettled + got.uncommitted
 		}
 		room = min(room, shared)
@@ -151,10 +151,10 @@ func (c *consumer) send(list []outgoing) (sent int) {
 	c.connection.out.send(maxUnsent, func(b []byte) []byte {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
-		for sent = 0; sent < len(list) && c.room() > 0; sent++ {
+		for sent = 0; sent < len(list) && c.freeSlots() > 0; sent++ {
 			m := &list[sent]
 			b = appendMethod(b, ch.id, &codec.BasicDeliver{
-				ConsumerTag: c.tag, DeliveryTag: ch.hand(m.delivered, c.noAck), Redelivered: m.again, Exchange: m.exchange, RoutingKey: m.key,
+				ConsumerTag: c.tag, DeliveryTag: ch.assignTag(m.delivered, c.noAck), Redelivered: m.redelivered, Exchange: m.exchange, RoutingKey: m.key,
 			})
 			b = codec.AppendContent(b, ch.id, properties[sent], m.payload, c.connection.frameMax)
 		}
@@ -163,11 +163,11 @@ func (c *consumer) send(list []outgoing) (sent int) {
 	return sent
 }
 
-// hand gives a delivery its tag. The caller holds mu.
-func (ch *channel) hand(d delivered, noAck bool) uint64 {
+// assignTag gives a delivery its tag. The caller holds mu.
+func (ch *channel) assignTag(d delivered, noAck bool) uint64 {
 	ch.tag++
 	if !noAck {
-		ch.keep(ch.tag, d)
+		ch.trackUnacked(ch.tag, d)
 	}
 	return ch.tag
 }

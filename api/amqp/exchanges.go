@@ -163,14 +163,14 @@ func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool
 		return b, err
 	}
 	b.target, b.spec = target.ID, commands.LinkSpec{Source: b.source.Name, Target: target.Name}
-	if b.spec.Match, err = matchOf(b.source, key, compared(arguments)); err == nil {
+	if b.spec.Match, err = matchOf(b.source, key, normalizeBindingArguments(arguments)); err == nil {
 		b.shown, err = matchOf(b.source, key, arguments)
 	}
 	return b, cmp.Or(err, locked)
 }
 
 func (ch *channel) bind(from, to string, toExchange bool, key string, arguments codec.Table, noWait bool, resp codec.Method) error {
-	to, key, err := ch.bound(to, toExchange, key)
+	to, key, err := ch.bindingDefaults(to, toExchange, key)
 	if err != nil {
 		return err
 	}
@@ -188,8 +188,8 @@ func (ch *channel) bind(from, to string, toExchange bool, key string, arguments 
 	return ch.reply(noWait, resp)
 }
 
-// bound applies AMQP's defaults for an empty queue name and, in that case, an empty routing key.
-func (ch *channel) bound(to string, toExchange bool, key string) (string, string, error) {
+// bindingDefaults applies AMQP's defaults for an empty queue name and, in that case, an empty routing key.
+func (ch *channel) bindingDefaults(to string, toExchange bool, key string) (string, string, error) {
 	if toExchange || to != "" {
 		return to, key, nil
 	}
@@ -201,7 +201,7 @@ func (ch *channel) bound(to string, toExchange bool, key string) (string, string
 }
 
 func (ch *channel) unbind(from, to string, toExchange bool, key string, arguments codec.Table, noWait bool, resp codec.Method) error {
-	to, key, err := ch.bound(to, toExchange, key)
+	to, key, err := ch.bindingDefaults(to, toExchange, key)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 func (ch *channel) get(m *codec.BasicGet) error {
-	found, err := ch.consumed(m.Queue)
+	found, err := ch.queueToConsume(m.Queue)
 	if err != nil {
 		return err
 	}
@@ -41,23 +41,23 @@ func (ch *channel) get(m *codec.BasicGet) error {
 	if err != nil {
 		return err
 	}
-	from := ch.gets[found.Name]
+	from := ch.getSources[found.Name]
 	if from == nil {
 		from = &source{connection: c, queue: found.Name}
 		ch.mu.Lock()
-		ch.gets[found.Name] = from
+		ch.getSources[found.Name] = from
 		ch.mu.Unlock()
 	}
 	message := outgoing{
 		delivered: delivered{from: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
-		publishedTo: d.PublishedTo, again: d.Redelivered, quorum: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
+		publishedTo: d.PublishedTo, redelivered: d.Redelivered, quorum: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
 	}
 	properties := c.propertiesOf(&message)
 	c.out.send(maxOfReplies, func(b []byte) []byte {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
 		b = appendMethod(b, ch.id, &codec.BasicGetOK{
-			DeliveryTag: ch.hand(message.delivered, m.NoAck), Redelivered: message.again,
+			DeliveryTag: ch.assignTag(message.delivered, m.NoAck), Redelivered: message.redelivered,
 			Exchange: message.exchange, RoutingKey: d.RoutingKey, MessageCount: left,
 		})
 		return codec.AppendContent(b, ch.id, properties, d.Payload, c.frameMax)

@@ -19,8 +19,8 @@ import (
 	"leat/eventstore"
 )
 
-// compatible is the RabbitMQ version that the broker advertises. Many clients also check the product name.
-const compatible = "4.2.0"
+// rabbitMQVersion is the RabbitMQ version that the broker advertises. Many clients also check the product name.
+const rabbitMQVersion = "4.2.0"
 
 func (s *Server) properties() codec.Table {
 	able := codec.Table{}
@@ -33,7 +33,7 @@ func (s *Server) properties() codec.Table {
 	return codec.Table{
 		{Name: "capabilities", Value: able},
 		{Name: "product", Value: "RabbitMQ"},
-		{Name: "version", Value: compatible},
+		{Name: "version", Value: rabbitMQVersion},
 		{Name: "platform", Value: "Leat " + s.Version},
 		{Name: api.CauseLogHeader, Value: string(s.LogID)},
 		{Name: "information", Value: "This is Leat, which speaks the protocol of RabbitMQ."},
@@ -42,7 +42,7 @@ func (s *Server) properties() codec.Table {
 
 // open performs the connection handshake.
 func (c *connection) open() error {
-	_ = c.conn.SetDeadline(time.Now().Add(openWithin)) // the next read reports any error
+	_ = c.conn.SetDeadline(time.Now().Add(openTimeout)) // the next read reports any error
 	var header [len(protocolBytes)]byte
 	if _, err := io.ReadFull(c.conn, header[:]); err != nil {
 		return err
@@ -63,14 +63,14 @@ func (c *connection) open() error {
 	if err := c.logIn(start.Mechanism, string(start.Response)); err != nil {
 		return err
 	}
-	c.reply(0, &codec.ConnectionTune{ChannelMax: mostChannels, FrameMax: mostFrame, Heartbeat: uint16(beatEvery / time.Second)})
+	c.reply(0, &codec.ConnectionTune{ChannelMax: maxChannels, FrameMax: maxFrameSize, Heartbeat: uint16(heartbeatInterval / time.Second)})
 	tune, err := expect[codec.ConnectionTuneOK](c)
 	if err != nil {
 		return err
 	}
 	if size := int(tune.FrameMax); size != 0 {
-		if size < leastFrame || size > mostFrame {
-			return refuse(notAllowed, "frame_max=%d is not from %d to %d", size, leastFrame, mostFrame)
+		if size < minFrameSize || size > maxFrameSize {
+			return refuse(notAllowed, "frame_max=%d is not from %d to %d", size, minFrameSize, maxFrameSize)
 		}
 		c.frameMax, c.reader.FrameMax = size, size
 	}
@@ -79,11 +79,11 @@ func (c *connection) open() error {
 		return err
 	}
 	c.vhost = cmp.Or(open.VirtualHost, "/")
-	if err := c.enter(); err != nil {
+	if err := c.checkVHostAccess(); err != nil {
 		return err
 	}
 	_ = c.conn.SetDeadline(time.Time{})
-	c.beat = time.Duration(tune.Heartbeat) * time.Second
+	c.heartbeat = time.Duration(tune.Heartbeat) * time.Second
 	now := time.Now().UnixNano()
 	c.out.last.Store(now)
 	c.held.Store(now)

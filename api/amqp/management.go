@@ -14,7 +14,7 @@ import (
 func (s *Server) Management() http.Handler {
 	return management.New(management.Config{
 		Commands: s.Commands, Queries: s.Queries, Access: s.Access, Logger: s.Logger, Budget: s.Budget, Readiness: s.Readiness,
-		Node: "leat@" + s.ID, Version: s.Version, Compatible: compatible, Connections: s.connected, Listener: s.address, Direct: s.direct,
+		Node: "leat@" + s.ID, Version: s.Version, Compatible: rabbitMQVersion, Connections: s.connected, Listener: s.address, Direct: s.direct,
 	})
 }
 
@@ -42,7 +42,7 @@ func (s *Server) connected() (list []management.Connection) {
 		c.mu.Unlock()
 		one := management.Connection{
 			Name: c.name, VHost: c.vhost, User: c.user().User, Channels: len(channels), State: state,
-			Heartbeat: int(c.beat.Seconds()), FrameMax: c.frameMax, Since: c.since.UnixMilli(),
+			Heartbeat: int(c.heartbeat.Seconds()), FrameMax: c.frameMax, Since: c.since.UnixMilli(),
 			Close: c.evict,
 		}
 		one.Host, one.Port = management.SplitAddress(c.conn.LocalAddr().String())

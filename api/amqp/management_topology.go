@@ -18,18 +18,18 @@ import (
 	"leat/eventstore/spec"
 )
 
-// direct is an in-process AMQP channel with no socket. The management API changes the topology through it, so the same
+// localChannel is an in-process AMQP channel with no socket. The management API changes the topology through it, so the same
 // permission checks and rules apply as for AMQP clients. It sends every method with NoWait, because there is nowhere to
 // send a reply.
-type direct struct{ *channel }
+type localChannel struct{ *channel }
 
 func (s *Server) direct(ctx context.Context, user access.Identity, actor, vhost string) management.Topology {
 	c := &connection{id: rand.Text(), server: s, identity: user, actor: actor, vhost: vhost, work: ctx, failFast: true}
-	return direct{newChannel(c, 1)}
+	return localChannel{newChannel(c, 1)}
 }
 
 // find looks up a queue or an exchange.
-func (d direct) find(at rabbitmq.Address) (commands.Declared, error) {
+func (d localChannel) find(at rabbitmq.Address) (commands.Declared, error) {
 	c := d.connection
 	switch {
 	case len(at.Name) > eventstore.MaxLabel || at.Name == "" && !at.Exchange:
@@ -43,7 +43,7 @@ func (d direct) find(at rabbitmq.Address) (commands.Declared, error) {
 }
 
 // Declare implements management.Topology.
-func (d direct) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created bool, err error) {
+func (d localChannel) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created bool, err error) {
 	arguments, err := argumentsFrom(r.Arguments)
 	if err != nil {
 		return false, err
@@ -66,7 +66,7 @@ func (d direct) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created bool,
 }
 
 // Delete implements management.Topology.
-func (d direct) Delete(at rabbitmq.Address, ifUnused, ifEmpty bool) error {
+func (d localChannel) Delete(at rabbitmq.Address, ifUnused, ifEmpty bool) error {
 	at.Name = rabbitmq.StripName(at.Name)
 	if _, err := d.find(at); err != nil { // check existence first, because AMQP's delete succeeds for a missing queue or exchange
 		return requestError(err)
@@ -78,12 +78,12 @@ func (d direct) Delete(at rabbitmq.Address, ifUnused, ifEmpty bool) error {
 }
 
 // Purge implements management.Topology.
-func (d direct) Purge(queue string) error {
+func (d localChannel) Purge(queue string) error {
 	return requestError(d.doInOrder(&codec.QueuePurge{Queue: queue, NoWait: true}))
 }
 
 // Bind implements management.Topology.
-func (d direct) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
+func (d localChannel) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
 	arguments, err := bindingArguments(b)
 	if err != nil {
 		return b, err
@@ -99,7 +99,7 @@ func (d direct) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
 }
 
 // Unbind implements management.Topology.
-func (d direct) Unbind(b rabbitmq.Binding) error {
+func (d localChannel) Unbind(b rabbitmq.Binding) error {
 	arguments, err := bindingArguments(b)
 	if err != nil {
 		return err
@@ -115,8 +115,8 @@ func bindingArguments(b rabbitmq.Binding) (codec.Table, error) {
 // argumentsFrom converts a JSON object, or null, to an AMQP argument table. It rejects input larger than the maximum
 // frame size.
 func argumentsFrom(text []byte) (codec.Table, error) {
-	if len(text) > mostFrame {
-		return nil, eventstore.NewError(eventstore.InvalidRequest, "The arguments have more than %d bytes.", mostFrame)
+	if len(text) > maxFrameSize {
+		return nil, eventstore.NewError(eventstore.InvalidRequest, "The arguments have more than %d bytes.", maxFrameSize)
 	}
 	value, err := fromJSON(jsontext.NewDecoder(bytes.NewReader(text)))
 	if err != nil {

@@ -40,8 +40,8 @@ func textProperties(p *codec.Properties) [len(textHeaders)]*string {
 	return [...]*string{&p.ContentEncoding, &p.CorrelationID, &p.ReplyTo, &p.Expiration, &p.MessageID, &p.Type, &p.UserID, &p.AppID, &p.ClusterID}
 }
 
-// reserved reports whether the broker gives a header its own meaning.
-func reserved(name string) bool {
+// isReservedHeader reports whether the broker gives a header its own meaning.
+func isReservedHeader(name string) bool {
 	switch name {
 	case rawHeader, keysHeader, valuesHeader, timestampHeader, priorityHeader, modeHeader, flagsHeader, deathsHeader:
 		return true
@@ -52,8 +52,8 @@ func reserved(name string) bool {
 // persistent is the delivery mode of messages that were not published over AMQP.
 const persistent = 2
 
-// mostExpiration is ten years in milliseconds.
-const mostExpiration = 315_360_000_000
+// maxExpiration is ten years in milliseconds.
+const maxExpiration = 315_360_000_000
 
 // noContentType is what other protocols show for a message without a content type.
 const noContentType = "application/octet-stream"
@@ -63,7 +63,7 @@ func messageOf(p *codec.Properties, keys []string, log eventstore.LogID) (m comm
 	m.Priority = int(p.Priority)
 	if p.Expiration != "" {
 		ms, err := strconv.ParseInt(p.Expiration, 10, 64)
-		if err != nil || ms < 0 || ms > mostExpiration {
+		if err != nil || ms < 0 || ms > maxExpiration {
 			return m, refuse(preconditionFailed, "invalid expiration '%s': it must be a number of milliseconds up to ten years", p.Expiration)
 		}
 		m.TTL = max(time.Duration(ms)*time.Millisecond, time.Millisecond)
@@ -103,7 +103,7 @@ func (o *object) addHeaders(headers codec.Table, keys []string) {
 	var compared codec.Table
 	for i, f := range sorted {
 		repeated := i > 0 && sorted[i-1].Name == f.Name
-		unfit := repeated || reserved(f.Name) || storable(f.Name) != f.Name
+		unfit := repeated || isReservedHeader(f.Name) || storable(f.Name) != f.Name
 		o.lossy = o.lossy || unfit
 		if !unfit || !repeated && f.Name == keysHeader && keys == nil {
 			o.add(f.Name, f.Value)
@@ -209,7 +209,7 @@ func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
 	if m.quorum {
 		addDeliveryCount(&p, table, m)
 	}
-	for _, f := range m.more {
+	for _, f := range m.addedHeaders {
 		p.Headers.Set(f.Name, f.Value)
 	}
 	return p.Append(make([]byte, 0, len(m.headers)+len(m.contentType)+16))

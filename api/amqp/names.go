@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	nowhere     = ".."   // stands for a missing queue; no channel can have this name
-	mostTargets = 10_000 // maximum number of publish targets (exchanges and queues) that a connection caches
+	missingQueue = ".."   // stands for a missing queue; no channel can have this name
+	maxTargets   = 10_000 // maximum number of publish targets (exchanges and queues) that a connection caches
 )
 
 func (c *connection) queueAt(name string) rabbitmq.Address {
@@ -56,7 +56,7 @@ func (c *connection) channelOf(ctx context.Context, t target) (name string, err 
 	if t.exchange != "" {
 		found, err = c.exchange(ctx, t.exchange)
 	} else if found, err = c.resolve(ctx, c.queueAt(t.queue)); isFault(err, notFound) {
-		return nowhere, c.allowPublish(t, found.Name)
+		return missingQueue, c.allowPublish(t, found.Name)
 	}
 	if err != nil {
 		return "", err
@@ -66,7 +66,7 @@ func (c *connection) channelOf(ctx context.Context, t target) (name string, err 
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.targets) >= mostTargets {
+	if len(c.targets) >= maxTargets {
 		clear(c.targets)
 	}
 	c.targets[t] = found.Name

@@ -72,7 +72,7 @@ func (c *connection) plan(batch []*publishing) []wave {
 	if len(waves) <= fewWaves {
 		return waves
 	}
-	ctx, cancel := context.WithTimeout(c.work, workWithin)
+	ctx, cancel := context.WithTimeout(c.work, drainTimeout)
 	defer cancel()
 	channels := map[target]string{}
 	for _, w := range waves {

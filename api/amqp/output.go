@@ -85,8 +85,8 @@ func (o *output) write() (more bool) {
 	return false
 }
 
-// beat sends a heartbeat, unless earlier output is still unsent.
-func (o *output) beat() {
+// sendHeartbeat sends a heartbeat, unless earlier output is still unsent.
+func (o *output) sendHeartbeat() {
 	if o.mu.TryLock() {
 		idle := !o.writing && !o.closed
 		o.mu.Unlock()

@@ -39,7 +39,7 @@ func (c *connection) allowConsume(channel string) error {
 }
 
 func (c *connection) allowPublish(t target, channel string) error {
-	if channel == nowhere { // the queue does not exist, and its lookup has already checked access
+	if channel == missingQueue { // the queue does not exist, and its lookup has already checked access
 		return nil
 	}
 	return c.permit(access.Publish, channel, rabbitmq.Write, c.exchangeAt(t.exchange))
@@ -51,8 +51,8 @@ func (c *connection) allowChange(op rabbitmq.Operation, found commands.Declared)
 	return c.permit(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
 }
 
-// enter checks that the user has access to the virtual host.
-func (c *connection) enter() error {
+// checkVHostAccess checks that the user has access to the virtual host.
+func (c *connection) checkVHostAccess() error {
 	if user := c.user(); c.server.Access.Excluded(user, c.vhost) {
 		return refuse(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)
 	}

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	mostBody  = 16<<20 - 64<<10 // maximum body size, leaving room for headers in a request of 16 MiB
-	mostBatch = mostBody        // maximum bytes per publish request
+	maxBodyBytes  = 16<<20 - 64<<10 // maximum body size, leaving room for headers in a request of 16 MiB
+	maxBatchBytes = maxBodyBytes    // maximum bytes per publish request
 
-	mostMessages = 10_000 // maximum messages per publish request
+	maxBatchMessages = 10_000 // maximum messages per publish request
 )
 
 // publishing is a message on its way from a client.
@@ -66,17 +66,17 @@ func (ch *channel) receive(frame codec.Frame) error {
 		if err != nil {
 			return refuse(syntaxError, "%v", err)
 		}
-		if size > mostBody {
+		if size > maxBodyBytes {
 			ch.content = nil
-			return refuse(preconditionFailed, "message size %d is larger than configured max size %d", size, mostBody)
+			return refuse(preconditionFailed, "message size %d is larger than configured max size %d", size, maxBodyBytes)
 		}
 		p.begun, p.size = true, int(size)
-		if err := ch.describe(p, list); err != nil {
+		if err := ch.readProperties(p, list); err != nil {
 			ch.content = nil
 			return err
 		}
-		if err := ch.admit(p); err != nil || ch.content == nil { // an earlier message may have closed the channel meanwhile
-			ch.discharge()
+		if err := ch.reserveMemory(p); err != nil || ch.content == nil { // an earlier message may have closed the channel meanwhile
+			ch.releaseMemory()
 			return err
 		}
 	case frame.Type == codec.FrameBody && p.begun && len(p.message.Payload)+len(frame.Payload) <= p.size:
@@ -88,10 +88,10 @@ func (ch *channel) receive(frame codec.Frame) error {
 		return refuse(unexpectedFrame, "a frame of type %d came at the wrong place of a message", frame.Type)
 	}
 	if len(p.message.Payload) < p.size {
-		ch.progress.Store(movingBody)
+		ch.bodyIdleTicks.Store(movingBody)
 		return nil
 	}
-	ch.progress.Store(idleBody)
+	ch.bodyIdleTicks.Store(idleBody)
 	ch.content = nil
 	if ch.confirming {
 		ch.published++
@@ -117,8 +117,8 @@ func (ch *channel) receive(frame codec.Frame) error {
 	return nil
 }
 
-// describe reads the properties of a message.
-func (ch *channel) describe(p *publishing, list []byte) error {
+// readProperties reads the properties of a message.
+func (ch *channel) readProperties(p *publishing, list []byte) error {
 	if !bytes.Equal(list, ch.last.properties) || ch.last.properties == nil {
 		properties, err := codec.ReadProperties(list)
 		if err != nil {
@@ -143,7 +143,7 @@ func (ch *channel) describe(p *publishing, list []byte) error {
 	}
 	p.message, p.properties, p.copies = ch.last.message, ch.last.properties, ch.last.copies
 	p.message.RoutingKey, p.delay = p.key, ch.last.delay
-	if len(list)+len(p.message.Headers) > mostCached {
+	if len(list)+len(p.message.Headers) > maxCachedProperties {
 		ch.last = lastContent{}
 	}
 	return nil
@@ -156,7 +156,7 @@ type target struct{ exchange, queue string }
 func (c *connection) store(t target, group []*publishing) {
 	for len(group) > 0 {
 		n, size := 0, 0
-		for n < len(group) && n < mostMessages && (n == 0 || size+group[n].bytes() <= mostBatch) {
+		for n < len(group) && n < maxBatchMessages && (n == 0 || size+group[n].bytes() <= maxBatchBytes) {
 			size += group[n].bytes()
 			n++
 		}
@@ -183,7 +183,7 @@ func (c *connection) requestOf(ctx context.Context, t target, group []*publishin
 		found, err = c.exchange(ctx, t.exchange)
 		delayed = attributesOf(found.AMQP).Arguments["x-delayed-type"] != nil
 	}
-	request := commands.PublishRequest{Channel: channel, Actor: c.actor, Messages: make([]commands.Message, len(group)), MaxPayload: mostBody, AMQP: true}
+	request := commands.PublishRequest{Channel: channel, Actor: c.actor, Messages: make([]commands.Message, len(group)), MaxPayload: maxBodyBytes, AMQP: true}
 	if slices.ContainsFunc(group, func(p *publishing) bool { return p.message.CausedBy != nil }) {
 		request.AllowCause = c.causeGuard()
 	}
@@ -208,7 +208,7 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 	request.Partial = true
 	result, err := c.server.Commands.Publish(ctx, request)
 	if isCode(err, eventstore.ChannelNotFound) {
-		return c.missing(ctx, t, left)
+		return c.handleMissingTarget(ctx, t, left)
 	}
 	if err != nil {
 		return c.handleUnknownOutcome(err, left)
@@ -251,8 +251,8 @@ func (c *connection) handleUnknownOutcome(err error, left []*publishing) error {
 	return err
 }
 
-// missing handles messages whose target does not exist. A queue that is missing is no error: the messages go nowhere.
-func (c *connection) missing(ctx context.Context, t target, left []*publishing) error {
+// handleMissingTarget handles messages whose target does not exist. A queue that is missing is no error: the messages go nowhere.
+func (c *connection) handleMissingTarget(ctx context.Context, t target, left []*publishing) error {
 	if t.exchange != "" {
 		c.forgetExchange(t.exchange) // the exchange may have been redeclared under another channel name
 		if _, err := c.channelOf(ctx, t); err != nil {

@@ -39,16 +39,16 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 			return found, err
 		}
 	}
-	if err == nil && attributesOf(found.AMQP).Exclusive && !c.adopt(found) {
+	if err == nil && attributesOf(found.AMQP).Exclusive && !c.ownsExclusive(found) {
 		return found, refuse(resourceLocked, "cannot obtain exclusive access to locked queue '%s' in vhost '%s'", name, c.vhost)
 	}
 	return found, err
 }
 
-// adopt reports whether this connection declared an exclusive queue, and if so registers the queue for deletion when
+// ownsExclusive reports whether this connection declared an exclusive queue, and if so registers the queue for deletion when
 // the connection closes. It reads the owner from the queue's stored attributes, because the database's response to the
 // declaration may have been lost.
-func (c *connection) adopt(queue commands.Declared) bool {
+func (c *connection) ownsExclusive(queue commands.Declared) bool {
 	a := attributesOf(queue.AMQP)
 	if a.Connection != c.id {
 		return false
@@ -178,7 +178,7 @@ func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDec
 	if err == nil && !created {
 		return ch.makeQueue(ctx, name, m)
 	}
-	c.adopt(made)
+	c.ownsExclusive(made)
 	return made, err
 }
 

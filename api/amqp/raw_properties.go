@@ -24,13 +24,13 @@ func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
 	}
 	contentType, _ := contentTypeOf(&exact)
 	then, now := shownProperties(contentType, exact.Priority, original), shownProperties(m.contentType, uint8(m.priority), table)
-	follow(&exact.ContentType, then.ContentType, now.ContentType)
-	follow(&exact.DeliveryMode, then.DeliveryMode, now.DeliveryMode)
-	follow(&exact.Priority, then.Priority, now.Priority)
-	follow(&exact.Timestamp, then.Timestamp, now.Timestamp)
+	applyPropertyEdit(&exact.ContentType, then.ContentType, now.ContentType)
+	applyPropertyEdit(&exact.DeliveryMode, then.DeliveryMode, now.DeliveryMode)
+	applyPropertyEdit(&exact.Priority, then.Priority, now.Priority)
+	applyPropertyEdit(&exact.Timestamp, then.Timestamp, now.Timestamp)
 	was, is := textProperties(&then), textProperties(&now)
 	for i, text := range textProperties(&exact) {
-		follow(text, *was[i], *is[i])
+		applyPropertyEdit(text, *was[i], *is[i])
 	}
 	exact.Headers = followHeaders(exact.Headers, then.Headers, now.Headers)
 	return exact
@@ -60,9 +60,9 @@ func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bo
 	return p, original, err == nil
 }
 
-// follow replaces a property's original AMQP value with its current one if the property has been edited since the
+// applyPropertyEdit replaces a property's original AMQP value with its current one if the property has been edited since the
 // publish. It detects an edit by comparing the values derived from the message's JSON form at publish time and now.
-func follow[T comparable](exact *T, then, now T) {
+func applyPropertyEdit[T comparable](exact *T, then, now T) {
 	if now != then {
 		*exact = now
 	}

@@ -147,7 +147,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 		for _, c := range s.list() {
-			c.cut()
+			c.interrupt()
 			c.endWork()
 		}
 		return ctx.Err()

@@ -12,16 +12,16 @@ import (
 	"leat/eventstore"
 )
 
-// how is the kind of a settlement: ack, requeue or reject.
-type how int
+// settlementKind is the kind of a settlement: ack, requeue or reject.
+type settlementKind int
 
 const (
-	acked    how = iota
-	requeued     // requeued at its original position; the attempt counts
-	rejected     // the message becomes a dead letter
+	acked    settlementKind = iota
+	requeued                // requeued at its original position; the attempt counts
+	rejected                // the message becomes a dead letter
 )
 
-func howOf(requeue bool) how {
+func settlementKindOf(requeue bool) settlementKind {
 	if requeue {
 		return requeued
 	}
@@ -35,15 +35,15 @@ type delivered struct {
 	offset  eventstore.Offset // only for stream messages
 }
 
-// settling is a settlement of a delivery.
-type settling struct {
+// settlement is a settlement of a delivery.
+type settlement struct {
 	delivered
-	how how
+	kind settlementKind
 }
 
 // settled is a settlement that waits for tx.commit.
 type settled struct {
-	settling
+	settlement
 	tag uint64
 }
 
@@ -60,22 +60,22 @@ type source struct {
 	uncommitted int  // messages settled in an open transaction, which still count against prefetch
 	returned    bool // the client requeued a message, which must precede the read-ahead messages
 
-	mu      sync.Mutex
-	pending []settling
-	working chan struct{} // closed when all pending settlements are stored; nil while idle
-	linger  int           // how many acks may be held back for batching
-	hurry   chan struct{} // closed to flush held-back acks; nil if there are none
+	mu       sync.Mutex
+	pending  []settlement
+	working  chan struct{} // closed when all pending settlements are stored; nil while idle
+	linger   int           // how many acks may be held back for batching
+	flushNow chan struct{} // closed to flush held-back acks; nil if there are none
 }
 
 // handle is the broker-side object through which deliveries are settled: a queue consumer or a stream subscription.
 type handle interface {
 	free(d delivered) // frees a prefetch slot
-	settle(ctx context.Context, how how, list []settling) error
+	settle(ctx context.Context, how settlementKind, list []settlement) error
 	hold(ctx context.Context) error
 	close()
 }
 
-func (s *source) add(one settling) {
+func (s *source) add(one settlement) {
 	if s.handle != nil {
 		s.handle.free(one.delivered)
 	}
@@ -84,10 +84,10 @@ func (s *source) add(one settling) {
 	s.pending = append(s.pending, one)
 	if s.working == nil {
 		s.working = make(chan struct{})
-		s.hurry = make(chan struct{})
+		s.flushNow = make(chan struct{})
 		s.connection.server.Commands.Go(s.work)
 	}
-	if one.how != acked || len(s.pending) > s.linger {
+	if one.kind != acked || len(s.pending) > s.linger {
 		s.flushAcks()
 	}
 }
@@ -98,16 +98,16 @@ const ackTick = 20 * time.Millisecond
 
 // flushAcks flushes the held-back acks without waiting for the next tick. The caller holds mu.
 func (s *source) flushAcks() {
-	if s.hurry != nil {
-		close(s.hurry)
-		s.hurry = nil
+	if s.flushNow != nil {
+		close(s.flushNow)
+		s.flushNow = nil
 	}
 }
 
 // gather waits for more acks to batch. That does not delay the client: acks have no response, and their prefetch slots
 // are already free. The caller holds mu.
 func (s *source) gather() {
-	hurry := s.hurry
+	hurry := s.flushNow
 	if hurry == nil {
 		return
 	}
@@ -117,7 +117,7 @@ func (s *source) gather() {
 	case <-time.After(time.Until(time.Now().Truncate(ackTick).Add(ackTick))):
 	}
 	s.mu.Lock()
-	s.hurry = nil
+	s.flushNow = nil
 }
 
 func (s *source) work() {
@@ -128,7 +128,7 @@ func (s *source) work() {
 		all := s.pending
 		s.pending = nil
 		s.mu.Unlock()
-		if err := guard(func() error { s.settle(all); return nil }); err != nil {
+		if err := recoverPanic(func() error { s.settle(all); return nil }); err != nil {
 			s.connection.server.Logger.Error("settle deliveries of an AMQP client", "queue", s.queue, "error", err)
 		}
 		s.mu.Lock()
@@ -148,8 +148,8 @@ func (s *source) finish() {
 	}
 }
 
-// keep records a delivery as unacked. The caller holds mu.
-func (ch *channel) keep(tag uint64, d delivered) {
+// trackUnacked records a delivery as unacked. The caller holds mu.
+func (ch *channel) trackUnacked(tag uint64, d delivered) {
 	ch.unacked[tag] = d
 	d.from.unsettled++
 }
@@ -183,7 +183,7 @@ func (ch *channel) upTo(last uint64) (tags []uint64) {
 }
 
 // settle settles deliveries with a tag, or all up to it.
-func (ch *channel) settle(tag uint64, multiple bool, how how) error {
+func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	if multiple && tag == 0 {
@@ -196,14 +196,14 @@ func (ch *channel) settle(tag uint64, multiple bool, how how) error {
 		tags = ch.upTo(tag)
 	}
 	for _, tag := range tags {
-		s := settled{settling{ch.take(tag), how}, tag}
+		s := settled{settlement{ch.take(tag), how}, tag}
 		if ch.tx != nil {
 			ch.tx.settled = append(ch.tx.settled, s)
 			s.from.uncommitted++
 			ch.uncommitted++
 			continue
 		}
-		s.from.add(s.settling)
+		s.from.add(s.settlement)
 		if _, queue := s.from.handle.(queueHandle); queue && how == requeued {
 			s.from.returned = true
 		}
@@ -225,32 +225,32 @@ func (ch *channel) takeAll() (list []delivered) {
 
 // requeueUnsettled requeues the client's unsettled messages.
 func (ch *channel) requeueUnsettled() {
-	by := map[*source][]settling{}
+	by := map[*source][]settlement{}
 	for _, d := range ch.takeAll() {
-		by[d.from] = append(by[d.from], settling{d, requeued})
+		by[d.from] = append(by[d.from], settlement{d, requeued})
 	}
 	for from, list := range by {
 		from.settle(list)
 	}
 }
 
-// mostReceipts is how many receipts a request may have.
-const mostReceipts = 10_000
+// maxReceipts is how many receipts a request may have.
+const maxReceipts = 10_000
 
 // settle stores settlements, batched by kind.
-func (s *source) settle(all []settling) {
-	by := map[how][]settling{}
+func (s *source) settle(all []settlement) {
+	by := map[settlementKind][]settlement{}
 	for _, one := range all {
-		by[one.how] = append(by[one.how], one)
+		by[one.kind] = append(by[one.kind], one)
 	}
-	for _, how := range []how{requeued, acked, rejected} { // rejects last: a dead letter routed back to the queue must follow requeued messages
+	for _, how := range []settlementKind{requeued, acked, rejected} { // rejects last: a dead letter routed back to the queue must follow requeued messages
 		list := by[how]
 		retry := s.connection.retrySettle
 		if how == acked { // acks need no per-attempt timeout here, because their batch has its own deadline
 			retry = s.connection.retryWhileUnavailable
 		}
 		for len(list) > 0 {
-			n := min(len(list), mostReceipts)
+			n := min(len(list), maxReceipts)
 			err := retry(func(ctx context.Context) error { return s.apply(ctx, how, list[:n]) })
 			if err != nil && !isCode(err, eventstore.ChannelNotFound) { // if the queue was deleted, there is nothing left to settle
 				s.connection.server.Logger.Warn("settle deliveries of an AMQP client: they are delivered again when their lease ends",
@@ -265,13 +265,13 @@ func (s *source) settle(all []settling) {
 // unresponsive connection would keep its messages in flight forever, because their leases are still being extended.
 func (c *connection) retrySettle(settle func(context.Context) error) error {
 	return c.retryWhileUnavailable(func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, workWithin)
+		ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 		defer cancel()
 		return settle(ctx)
 	})
 }
 
-func (s *source) apply(ctx context.Context, how how, list []settling) error {
+func (s *source) apply(ctx context.Context, how settlementKind, list []settlement) error {
 	if s.handle != nil {
 		return s.handle.settle(ctx, how, list)
 	}
@@ -284,14 +284,14 @@ func (s *source) apply(ctx context.Context, how how, list []settling) error {
 	return err
 }
 
-func nackOf(how how, request commands.SettleRequest) commands.NackRequest {
+func nackOf(how settlementKind, request commands.SettleRequest) commands.NackRequest {
 	if how == requeued {
 		return commands.NackRequest{SettleRequest: request, Action: commands.RetryAction, Delay: new(time.Duration)}
 	}
 	return commands.NackRequest{SettleRequest: request, Action: commands.DeadLetterAction}
 }
 
-func textsOf(list []settling) []string {
+func textsOf(list []settlement) []string {
 	texts := make([]string, len(list))
 	for i, s := range list {
 		texts[i] = s.receipt.String()
@@ -302,7 +302,7 @@ func textsOf(list []settling) []string {
 // queueHandle is a consumer of a queue.
 type queueHandle struct{ *commands.Consumer }
 
-func (h queueHandle) settle(ctx context.Context, how how, list []settling) error {
+func (h queueHandle) settle(ctx context.Context, how settlementKind, list []settlement) error {
 	if how == acked {
 		receipts := make([]eventstore.Receipt, len(list))
 		for i, s := range list {
@@ -318,9 +318,9 @@ func (h queueHandle) free(d delivered)               { h.Free(d.receipt) }
 func (h queueHandle) hold(ctx context.Context) error { return h.Hold(ctx) }
 func (h queueHandle) close()                         { h.Close() }
 
-// hold extends the leases of unsettled messages and keeps exclusive queues alive. It also expires the cached exchanges,
+// extendLeases extends the leases of unsettled messages and keeps exclusive queues alive. It also expires the cached exchanges,
 // which a client of another broker may have redeclared as internal.
-func (c *connection) hold() {
+func (c *connection) extendLeases() {
 	c.mu.Lock()
 	maps.DeleteFunc(c.targets, func(t target, _ string) bool { return t.exchange != "" })
 	channels := slices.Collect(maps.Values(c.channels))
@@ -336,7 +336,7 @@ func (c *connection) hold() {
 			var err error
 			if s.handle != nil {
 				err = s.handle.hold(c.work)
-			} else if list := ch.taken(s); len(list) > 0 {
+			} else if list := ch.unsettledGets(s); len(list) > 0 {
 				_, _, err = c.server.Commands.Extend(c.work, commands.ExtendRequest{
 					SettleRequest: commands.SettleRequest{Queue: s.queue, Actor: c.actor, Receipts: textsOf(list)}, Lease: lease,
 				})
@@ -348,18 +348,18 @@ func (c *connection) hold() {
 	}
 }
 
-// taken returns the basic.get deliveries that are unsettled, or settled only in an open transaction.
-func (ch *channel) taken(from *source) (list []settling) {
+// unsettledGets returns the basic.get deliveries that are unsettled, or settled only in an open transaction.
+func (ch *channel) unsettledGets(from *source) (list []settlement) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	for _, d := range ch.unacked {
-		if d.from == from && len(list) < mostReceipts {
-			list = append(list, settling{delivered: d})
+		if d.from == from && len(list) < maxReceipts {
+			list = append(list, settlement{delivered: d})
 		}
 	}
 	for _, s := range cmp.Or(ch.tx, &transaction{}).settled {
-		if s.from == from && len(list) < mostReceipts {
-			list = append(list, s.settling)
+		if s.from == from && len(list) < maxReceipts {
+			list = append(list, s.settlement)
 		}
 	}
 	return list

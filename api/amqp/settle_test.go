@@ -10,6 +10,6 @@ func TestUncommittedAcksKeepTheirLeases(t *testing.T) {
 	t.Parallel()
 	ch, from := newChannel(nil, 1), &source{}
 	ch.beginTransaction()
-	require.NoError(t, ch.settle(ch.hand(delivered{from: from}, false), false, acked))
-	require.Len(t, ch.taken(from), 1)
+	require.NoError(t, ch.settle(ch.assignTag(delivered{from: from}, false), false, acked))
+	require.Len(t, ch.unsettledGets(from), 1)
 }

@@ -48,8 +48,8 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 				list[i] = outgoing{
 					delivered: delivered{from: &c.source, offset: message.Offset}, contentType: message.ContentType,
 					headers: message.Headers, key: message.RoutingKey, payload: message.Payload, id: message.MessageID, causedBy: message.CausedBy,
-					publishedTo: cmp.Or(sources[message.OriginMessageID], c.queue),
-					more:        []codec.Field{{Name: "x-stream-offset", Value: int64(message.Offset)}},
+					publishedTo:  cmp.Or(sources[message.OriginMessageID], c.queue),
+					addedHeaders: []codec.Field{{Name: "x-stream-offset", Value: int64(message.Offset)}},
 				}
 			}
 			for len(list) > 0 && c.life.Err() == nil {
@@ -182,5 +182,5 @@ func (h *streamHandle) close() {
 }
 
 // settle does nothing, because a stream keeps its messages however the client settles them.
-func (h *streamHandle) settle(context.Context, how, []settling) error { return nil }
-func (h *streamHandle) hold(context.Context) error                    { return nil }
+func (h *streamHandle) settle(context.Context, settlementKind, []settlement) error { return nil }
+func (h *streamHandle) hold(context.Context) error                                 { return nil }

@@ -27,8 +27,8 @@ func (ch *channel) commit() error {
 		return refuse(preconditionFailed, "channel is not transactional")
 	}
 	done, c := *ch.tx, ch.connection
-	defer ch.discharge()
-	u := unit{parts: c.partsOf(done.published), acks: c.acksOf(done.settled), autoCause: recordsCause(done.settled)}
+	defer ch.releaseMemory()
+	u := atomicBatch{parts: c.partsOf(done.published), acks: c.acksOf(done.settled), autoCause: recordsCause(done.settled)}
 	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.transact(ctx, &u) }); {
 	case isCode(err, eventstore.QueueFull):
 		return refuse(preconditionFailed, "transaction rolled back: a full queue has refused a message")
@@ -46,17 +46,17 @@ func (ch *channel) commit() error {
 // settleCommitted frees the prefetch slots of a committed transaction and applies its rejections. As in RabbitMQ,
 // requeues come before dead-lettering.
 func (ch *channel) settleCommitted(list []settled) {
-	var dead []settling
+	var dead []settlement
 	ch.mu.Lock()
 	ch.endUncommitted(list)
 	ch.markReturned(list)
 	for _, s := range list {
-		if !s.acksInQueue() && s.how != rejected {
-			s.from.add(s.settling)
+		if !s.acksInQueue() && s.kind != rejected {
+			s.from.add(s.settlement)
 			continue
 		}
-		if s.how == rejected {
-			dead = append(dead, s.settling)
+		if s.kind == rejected {
+			dead = append(dead, s.settlement)
 		}
 		if s.from.handle != nil {
 			s.from.handle.free(s.delivered)
@@ -88,21 +88,21 @@ func (ch *channel) endUncommitted(list []settled) {
 // queue consumers whose first settlement in the list is a requeue, and whose prefetch window was full before it. The
 // caller holds mu.
 func (ch *channel) markReturned(list []settled) {
-	first, count := map[*source]how{}, map[*source]int{}
+	first, count := map[*source]settlementKind{}, map[*source]int{}
 	for _, s := range list {
 		if count[s.from]++; count[s.from] == 1 {
-			first[s.from] = s.how
+			first[s.from] = s.kind
 		}
 	}
 	for _, c := range ch.consumers {
-		if _, queue := c.handle.(queueHandle); queue && first[&c.source] == requeued && c.room() <= count[&c.source] {
+		if _, queue := c.handle.(queueHandle); queue && first[&c.source] == requeued && c.freeSlots() <= count[&c.source] {
 			c.returned = true
 		}
 	}
 }
 
-// unit holds the publishes and acks that an AMQP transaction stores atomically.
-type unit struct {
+// atomicBatch holds the publishes and acks that an AMQP transaction stores atomically.
+type atomicBatch struct {
 	parts     []*txPart
 	acks      []commands.SettleRequest
 	autoCause bool
@@ -124,7 +124,7 @@ func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
 			var part *txPart
 			for _, p := range w[t] {
 				p.unrouted = true // cleared once one of its targets routes the message
-				if part == nil || len(part.of) == mostMessages || part.bytes+p.bytes() > mostBatch {
+				if part == nil || len(part.of) == maxBatchMessages || part.bytes+p.bytes() > maxBatchBytes {
 					part = &txPart{target: t}
 					parts = append(parts, part)
 				}
@@ -137,17 +137,17 @@ func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
 
 // acksInQueue reports whether this is the ack of a queue's message. The ack of a stream's message only grants
 // flow-control credit.
-func (s settling) acksInQueue() bool { return s.how == acked && s.receipt != eventstore.Receipt{} }
+func (s settlement) acksInQueue() bool { return s.kind == acked && s.receipt != eventstore.Receipt{} }
 
 func (c *connection) acksOf(list []settled) (acks []commands.SettleRequest) {
-	by := map[*source][]settling{}
+	by := map[*source][]settlement{}
 	for _, s := range list {
 		if s.acksInQueue() {
-			by[s.from] = append(by[s.from], s.settling)
+			by[s.from] = append(by[s.from], s.settlement)
 		}
 	}
 	for from, all := range by {
-		for some := range slices.Chunk(all, mostReceipts) {
+		for some := range slices.Chunk(all, maxReceipts) {
 			acks = append(acks, commands.SettleRequest{Queue: from.queue, Actor: c.actor, Receipts: textsOf(some)})
 		}
 	}
@@ -156,7 +156,7 @@ func (c *connection) acksOf(list []settled) (acks []commands.SettleRequest) {
 
 // transact stores a transaction's publishes and acks atomically. It drops those whose queue is gone, which is not an
 // error in AMQP.
-func (c *connection) transact(ctx context.Context, u *unit) error {
+func (c *connection) transact(ctx context.Context, u *atomicBatch) error {
 	for len(u.parts)+len(u.acks) > 0 {
 		requests, err := c.requestsOf(ctx, u.parts)
 		if err != nil {
@@ -168,7 +168,7 @@ func (c *connection) transact(ctx context.Context, u *unit) error {
 			continue
 		}
 		if i, gone := gonePart(err, "publish"); gone {
-			if err := c.missing(ctx, u.parts[i].target, nil); err != nil {
+			if err := c.handleMissingTarget(ctx, u.parts[i].target, nil); err != nil {
 				return err
 			}
 			u.parts = slices.Delete(u.parts, i, i+1)
@@ -182,7 +182,7 @@ func (c *connection) transact(ctx context.Context, u *unit) error {
 	return nil
 }
 
-func (u *unit) markRouted(result commands.TransactionResult) {
+func (u *atomicBatch) markRouted(result commands.TransactionResult) {
 	for i, part := range u.parts {
 		for n, p := range part.of {
 			p.unrouted = !result.Duplicate && part.exchange != "" && len(result.Publish[i].Messages[n].RoutedTo) == 0

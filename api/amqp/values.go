@@ -130,11 +130,11 @@ func toJSON(value any) (as any, same bool) {
 func comparedAs(value any) (as any, differs bool) {
 	switch v := value.(type) {
 	case []byte:
-		if text := string(v); len(v) <= mostCompared && storable(text) == text {
+		if text := string(v); len(v) <= maxComparedBytes && storable(text) == text {
 			return text, true
 		}
 	case string:
-		if len(v) <= mostCompared && storable(v) != v {
+		if len(v) <= maxComparedBytes && storable(v) != v {
 			return []byte(v), true
 		}
 	case float32:
@@ -143,9 +143,9 @@ func comparedAs(value any) (as any, differs bool) {
 	return value, false
 }
 
-// mostCompared is the maximum size of a binary header value that is also stored in a normalized form, so that headers
+// maxComparedBytes is the maximum size of a binary header value that is also stored in a normalized form, so that headers
 // exchanges can treat bytes and strings alike. A larger value matches only a binding value of the same type.
-const mostCompared = 4 << 10
+const maxComparedBytes = 4 << 10
 
 // fromJSON decodes the next JSON value as a value for an AMQP field table.
 func fromJSON(d *jsontext.Decoder) (any, error) {

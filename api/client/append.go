@@ -86,7 +86,7 @@ func retryUntilKnown[T any](ctx context.Context, call func() (T, error)) (result
 			return result, lost, nil
 		}
 		outcome := outcomeOf(err)
-		if outcome.unsure && lost == nil && !unsent(err) {
+		if outcome.maybeStored && lost == nil && !unsent(err) {
 			lost = err
 		}
 		if lost == nil || !outcome.temporary || ctx.Err() != nil || time.Since(began) > repeatFor {

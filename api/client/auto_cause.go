@@ -61,8 +61,8 @@ func (c *Client) Causes(ctx context.Context) []domain.MessageID {
 	return slices.Clone(causes.ids)
 }
 
-// handling returns the context for the handler of a message.
-func (c *Client) handling(ctx context.Context, id domain.MessageID) context.Context {
+// handlerContext returns the context for the handler of a message.
+func (c *Client) handlerContext(ctx context.Context, id domain.MessageID) context.Context {
 	if c.options.NoAutoCause || !c.recordsCauses.Load() {
 		return ctx
 	}

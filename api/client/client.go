@@ -158,15 +158,15 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 // request describes one call.
 type request struct {
-	method      string
-	path        []string // path segments, not escaped
-	query       url.Values
-	body        any // a wire type, or nil for no body
-	raw         []byte
-	contentType string // content type of the raw body
-	headers     http.Header
-	accept      string
-	also        int // an additional HTTP status that counts as success
+	method             string
+	path               []string // path segments, not escaped
+	query              url.Values
+	body               any // a wire type, or nil for no body
+	raw                []byte
+	contentType        string // content type of the raw body
+	headers            http.Header
+	accept             string
+	extraSuccessStatus int // an additional HTTP status that counts as success
 }
 
 // call sends the request and decodes the response into a T.
@@ -183,7 +183,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 	if err := json.UnmarshalRead(response.Body, &reply, wire.Any); err != nil {
 		return reply, fmt.Errorf("read response of %s: %w", r.name(), err)
 	}
-	stamp(&reply, domain.LogID(response.Header.Get(api.LogHeader)))
+	setLog(&reply, domain.LogID(response.Header.Get(api.LogHeader)))
 	return reply, nil
 }
 
@@ -212,7 +212,7 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	if c.onDamage != nil {
 		req.Header.Set("Leat-Skip-Damaged", "true")
 	}
-	if err := c.sign(req.Header); err != nil {
+	if err := c.authenticate(req.Header); err != nil {
 		return nil, err
 	}
 	response, err := c.http.Do(req)
@@ -222,15 +222,15 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	if detail, err := strconv.Unquote(response.Header.Get("Leat-Damaged")); err == nil && c.onDamage != nil {
 		(*c.onDamage)(api.NewProblem(domain.ArchiveDamaged, detail))
 	}
-	if response.StatusCode >= http.StatusMultipleChoices && response.StatusCode != r.also {
+	if response.StatusCode >= http.StatusMultipleChoices && response.StatusCode != r.extraSuccessStatus {
 		defer drain(response)
 		return nil, problem(response)
 	}
 	return response, nil
 }
 
-// sign adds the headers that name and authenticate the client.
-func (c *Client) sign(header http.Header) error {
+// authenticate adds the headers that name and authenticate the client.
+func (c *Client) authenticate(header http.Header) error {
 	if c.options.Client != "" {
 		header.Set("Leat-Client", c.options.Client)
 	}

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// settleWithin is the timeout for outstanding responses at shutdown.
-	settleWithin = 5 * time.Second
+	// settleTimeout is the timeout for outstanding responses at shutdown.
+	settleTimeout = 5 * time.Second
 	// commitAgain is the delay before retrying a commit that failed on the server.
 	commitAgain = 500 * time.Millisecond
 	// A busy subscription commits when the wall clock passes a multiple of commitTick. So the commits of many
@@ -45,7 +45,7 @@ type commitWriter struct {
 	settled     int       // number of handled messages at the last commit
 	at          time.Time // time of the last commit
 	busy        bool      // the last commit covered several messages
-	again       bool      // a rejected commit must be retried
+	mustRetry   bool      // a rejected commit must be retried
 	notBefore   time.Time // earliest time of the retry
 }
 
@@ -56,7 +56,7 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 		s: s, sock: sock, gone: make(chan struct{}), seen: frame.Next, at: time.Now(),
 		unconfirmed: offsets{}, committed: offsets{}, acked: offsets{}, settled: s.handled,
 	}
-	s.told = s.handled
+	s.reportedCount = s.handled
 	if p.auto = frame.AutoCommit && s.commits() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.auto {
 		p.frames = append(p.frames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
@@ -87,7 +87,7 @@ func (p *commitWriter) run(running context.Context) {
 			}
 			continue
 		}
-		if last && p.quiet() {
+		if last && p.allConfirmed() {
 			p.sock.close()
 			return
 		}
@@ -100,7 +100,7 @@ func (p *commitWriter) run(running context.Context) {
 		case <-ending:
 			ending, idle = nil, p.s.idle
 		case <-idle:
-			idle, last, deadline = nil, true, time.After(settleWithin)
+			idle, last, deadline = nil, true, time.After(settleTimeout)
 		case <-deadline:
 			p.sock.drop()
 			return
@@ -125,11 +125,11 @@ func (p *commitWriter) write(last bool) (frame any, wait time.Duration) {
 		wait = p.commit(last)
 	}
 	if len(p.frames) == 0 && ack {
-		for by, next := range p.beyond(p.acked) {
+		for by, next := range p.uncommitted(p.acked) {
 			p.acked[by], p.ackedAt = next, time.Now()
 			p.frames = append(p.frames, api.AckFrame{Type: api.FrameAck, Lease: by, Offset: next - 1})
 		}
-		p.s.told = p.s.handled
+		p.s.reportedCount = p.s.handled
 	}
 	if len(p.frames) == 0 {
 		return nil, wait
@@ -144,7 +144,7 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 	if !p.s.commits() || len(p.unconfirmed) > 0 {
 		return longTime
 	}
-	for by, next := range p.beyond(p.committed) {
+	for by, next := range p.uncommitted(p.committed) {
 		if wait = p.due(last); wait > 0 {
 			return wait
 		}
@@ -153,14 +153,14 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 	}
 	if len(p.unconfirmed) > 0 {
 		p.busy = p.s.handled-p.settled > 1
-		p.settled, p.s.told, p.at, p.again = p.s.handled, p.s.handled, time.Now(), false
+		p.settled, p.s.reportedCount, p.at, p.mustRetry = p.s.handled, p.s.handled, time.Now(), false
 	}
 	return longTime
 }
 
-// beyond yields each partition lease whose handled messages extend past its offset in the given map, together with the
+// uncommitted yields each partition lease whose handled messages extend past its offset in the given map, together with the
 // offset that follows those messages.
-func (p *commitWriter) beyond(others offsets) iter.Seq2[domain.Lease, domain.Offset] {
+func (p *commitWriter) uncommitted(others offsets) iter.Seq2[domain.Lease, domain.Offset] {
 	return func(yield func(domain.Lease, domain.Offset) bool) {
 		for by, next := range p.s.done {
 			if !p.s.group {
@@ -178,7 +178,7 @@ func (p *commitWriter) due(last bool) time.Duration {
 	config := &p.s.config
 	refused := time.Until(p.notBefore)
 	switch {
-	case last, p.again, config.CommitEvery > 0 && p.s.handled-p.settled >= config.CommitEvery:
+	case last, p.mustRetry, config.CommitEvery > 0 && p.s.handled-p.settled >= config.CommitEvery:
 		return refused
 	case config.CommitInterval != 0:
 		return max(refused, time.Until(p.at.Add(config.CommitInterval)))
@@ -192,21 +192,21 @@ func (p *commitWriter) due(last bool) time.Duration {
 	}
 }
 
-// quiet reports whether the server has responded to all commits.
-func (p *commitWriter) quiet() bool {
+// allConfirmed reports whether the server has responded to all commits.
+func (p *commitWriter) allConfirmed() bool {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	if !p.s.commits() {
 		return true
 	}
-	for range p.beyond(p.committed) {
+	for range p.uncommitted(p.committed) {
 		return false
 	}
 	return len(p.unconfirmed) == 0
 }
 
-// saw records the offset that follows a received frame.
-func (p *commitWriter) saw(next domain.Offset) {
+// noteReceived records the offset that follows a received frame.
+func (p *commitWriter) noteReceived(next domain.Offset) {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	if p.s.done[domain.Lease{}] > p.seen { // these messages were handled before a reconnect, so they can be committed now
@@ -228,7 +228,7 @@ func (p *commitWriter) done(by domain.Lease, offset domain.Offset, err error) {
 		p.committed[by] = next
 		p.s.confirmed = next
 	} else {
-		p.again, p.notBefore = true, time.Now().Add(commitAgain)
+		p.mustRetry, p.notBefore = true, time.Now().Add(commitAgain)
 	}
 	signal(p.s.changed)
 }

@@ -64,10 +64,10 @@ type ConsumeConfig struct {
 }
 
 func (c ConsumeConfig) withDefaults() ConsumeConfig {
-	c.Concurrency = positive(c.Concurrency, 1)
-	c.MaxBatch = positive(c.MaxBatch, 100)
-	c.Prefetch = min(positive(c.Prefetch, max(20, 2*c.Concurrency*c.MaxBatch)), 1000)
-	c.Grace = positive(c.Grace, 10*time.Second)
+	c.Concurrency = positiveOr(c.Concurrency, 1)
+	c.MaxBatch = positiveOr(c.MaxBatch, 100)
+	c.Prefetch = min(positiveOr(c.Prefetch, max(20, 2*c.Concurrency*c.MaxBatch)), 1000)
+	c.Grace = positiveOr(c.Grace, 10*time.Second)
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return c
 }
@@ -114,7 +114,7 @@ func (c *Client) Consume(ctx context.Context, queue string, config ConsumeConfig
 ) error {
 	config.MaxBatch = 1
 	return c.ConsumeBatches(ctx, queue, config, func(ctx context.Context, batch []api.Delivery) error {
-		return handle(c.handling(ctx, batch[0].MessageID), batch[0])
+		return handle(c.handlerContext(ctx, batch[0].MessageID), batch[0])
 	})
 }
 
@@ -149,7 +149,7 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	})
 	defer ended()
 
-	err := c.hold(running, line{
+	err := c.keepConnected(running, reconnectSpec{
 		request: k.request, failFast: config.FailFast, silence: config.Silence, lost: config.OnLost, logger: config.Logger.With("queue", queue),
 		session: func(sock *socket) (bool, error) { return k.session(running, sock) },
 	})

@@ -20,26 +20,26 @@ type consumer struct {
 	queue  string
 	config ConsumeConfig
 	handle func(context.Context, []api.Delivery) error
-	lanes  *lanes[*held]
+	lanes  *keyedQueue[*heldMessage]
 	// recordsCauses says whether the broker records message causes. It is shared with the Client.
 	recordsCauses *atomic.Bool
 	// changed is signaled when there are new settlements.
 	changed chan struct{}
 	idle    chan struct{} // closed after all handlers have ended
-	stall   *stall
+	stall   *stallDetector
 	// urgent says that a lease has to be extended before the next tick.
 	urgent atomic.Bool
-	// stage is read-locked by running handlers, and write-locked for a message that must be handled alone.
-	stage sync.RWMutex
+	// exclusiveMu is read-locked by running handlers, and write-locked for a message that must be handled alone.
+	exclusiveMu sync.RWMutex
 	// reporting serializes the frames that tell the server which messages are in handlers. Lock it before mu.
 	reporting sync.Mutex
 
 	mu       sync.Mutex
 	sessions int
-	log      domain.LogID     // of the latest connection
-	fifo     bool             // the queue keeps the order of each routing key
-	held     map[string]*held // unsettled messages, by receipt
-	outbox   []settlement     // settlements that the client has not sent yet
+	log      domain.LogID            // of the latest connection
+	fifo     bool                    // the queue keeps the order of each routing key
+	held     map[string]*heldMessage // unsettled messages, by receipt
+	outbox   []settlement            // settlements that the client has not sent yet
 	reports  reports
 	// failedKeys holds the FIFO routing keys that had a failure in the latest delivery. Later frames of that delivery
 	// may bring more messages with these keys.
@@ -48,8 +48,8 @@ type consumer struct {
 	returning  int // unconfirmed releases of prefetched messages that waited too long for a handler
 }
 
-// held is a message that the consumer has taken and not settled.
-type held struct {
+// heldMessage is a message that the consumer has taken and not settled.
+type heldMessage struct {
 	delivery api.Delivery
 	session  int
 	lost     bool // the lease is lost, so another consumer may have the message
@@ -65,18 +65,18 @@ type held struct {
 	cancel context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
 }
 
-// unsure reports whether the lease may be over.
-func (h *held) unsure() bool { return time.Now().UnixNano() >= h.until.Load() }
+// mayHaveExpired reports whether the lease may be over.
+func (h *heldMessage) mayHaveExpired() bool { return time.Now().UnixNano() >= h.until.Load() }
 
 // settlement is an ack, nack or release of one or more messages.
 type settlement struct {
-	held  []*held
-	nack  *api.NackFrame // nil for an ack or a release
-	back  bool           // release the messages instead of acking or nacking them
-	delay time.Duration  // for a release, how long redelivery is delayed (a snooze)
+	held    []*heldMessage
+	nack    *api.NackFrame // nil for an ack or a release
+	release bool           // release the messages instead of acking or nacking them
+	delay   time.Duration  // for a release, how long redelivery is delayed (a snooze)
 }
 
-func (s settlement) ack() bool { return s.nack == nil && !s.back }
+func (s settlement) ack() bool { return s.nack == nil && !s.release }
 
 // asRetry converts a snooze to a delayed retry, for brokers that do not support snoozing. The retry counts an attempt.
 func (s settlement) asRetry() settlement {
@@ -95,13 +95,13 @@ func (s settlement) receipts() []string {
 
 func newConsumer(queue string, config ConsumeConfig, handle func(context.Context, []api.Delivery) error) *consumer {
 	k := &consumer{
-		queue: queue, config: config, handle: handle, lanes: newLanes[*held](),
-		changed: make(chan struct{}, 1), idle: make(chan struct{}), held: map[string]*held{},
+		queue: queue, config: config, handle: handle, lanes: newKeyedQueue[*heldMessage](),
+		changed: make(chan struct{}, 1), idle: make(chan struct{}), held: map[string]*heldMessage{},
 		failedKeys: map[string]bool{},
 	}
 	k.stall = newStall(config.Concurrency, k.changed)
-	k.lanes.alone = func(h *held) bool { return h.delivery.Alone }
-	k.lanes.unsure = (*held).unsure
+	k.lanes.needsOwnBatch = func(h *heldMessage) bool { return h.delivery.Alone }
+	k.lanes.unsure = (*heldMessage).mayHaveExpired
 	return k
 }
 
@@ -130,7 +130,7 @@ func (k *consumer) work(ctx context.Context, stop context.CancelCauseFunc) *sync
 }
 
 // call runs the handler for a batch, and settles its messages.
-func (k *consumer) call(ctx context.Context, batch []*held) error {
+func (k *consumer) call(ctx context.Context, batch []*heldMessage) error {
 	k.stall.enter()
 	defer k.stall.leave()
 	mine, cancel := context.WithCancelCause(ctx)
@@ -144,17 +144,17 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 			k.lanes.finish(key)
 		}
 	}()
-	stage := k.stage.RLocker()
+	stage := k.exclusiveMu.RLocker()
 	if batch[0].delivery.Alone {
-		stage = &k.stage
+		stage = &k.exclusiveMu
 	}
 	stage.Lock()
 	defer stage.Unlock()
-	if slices.ContainsFunc(batch, (*held).unsure) { // a lease may have expired while this worker waited for the lock
-		k.conclude(batch, ErrRelease, false)
+	if slices.ContainsFunc(batch, (*heldMessage).mayHaveExpired) { // a lease may have expired while this worker waited for the lock
+		k.settleBatch(batch, ErrRelease, false)
 		return nil
 	}
-	batch, deliveries, due := k.open(batch, cancel)
+	batch, deliveries, due := k.stillLeased(batch, cancel)
 	if len(batch) == 0 {
 		return nil
 	}
@@ -162,20 +162,20 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 		k.report(batch)
 	}
 	err := errExited
-	defer func() { k.conclude(batch, err, ctx.Err() != nil) }()
-	err = safely(func() error { return k.handle(handled.With(mine, deliveries, identifyDelivery), deliveries) })
+	defer func() { k.settleBatch(batch, err, ctx.Err() != nil) }()
+	err = recoverPanic(func() error { return k.handle(handled.With(mine, deliveries, identifyDelivery), deliveries) })
 	// The results in a BatchError may be as broken as the error itself.
 	if each := slices.Clone(verdictOf(err).each); len(each) > 0 {
 		for i := range each {
-			each[i] = safely(func() error { return each[i] })
+			each[i] = recoverPanic(func() error { return each[i] })
 		}
 		err = each
 	}
 	return err
 }
 
-// conclude settles a batch with the result of its handler.
-func (k *consumer) conclude(batch []*held, err error, ending bool) {
+// settleBatch settles a batch with the result of its handler.
+func (k *consumer) settleBatch(batch []*heldMessage, err error, ending bool) {
 	failure, panicked := err.(*panicError) //nolint:errorlint // one result of a BatchError does not stand for the others
 	if panicked {
 		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
@@ -196,9 +196,9 @@ func (k *consumer) conclude(batch []*held, err error, ending bool) {
 	}
 }
 
-// open returns the messages of a batch that are still leased, and whether the server must be told that their handler is
+// stillLeased returns the messages of a batch that are still leased, and whether the server must be told that their handler is
 // starting. cancel is called if any of their leases is lost.
-func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*held, deliveries []api.Delivery, due bool) {
+func (k *consumer) stillLeased(batch []*heldMessage, cancel context.CancelCauseFunc) (ours []*heldMessage, deliveries []api.Delivery, due bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, h := range batch {
@@ -215,14 +215,14 @@ func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*
 
 // settle queues an ack, nack or release for sending, according to the handler's result. If a handler fails after the
 // consumer began to stop, the message is released, because stopping may have caused the error.
-func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
+func (k *consumer) settle(h *heldMessage, err error, ending bool) (nacked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	h.cancel, h.waiting = nil, false
 	k.reports.finish(h)
-	s := settlement{held: []*held{h}}
+	s := settlement{held: []*heldMessage{h}}
 	switch v := verdictOf(err); {
-	case differ(h.delivery.Log, k.log): // in the present log, its receipt may name another message
+	case logsDiffer(h.delivery.Log, k.log): // in the present log, its receipt may name another message
 		return false
 	case v.kind == verdictAck || v.kind == verdictStop: // ack even if the lease seems lost: only the server knows whether it is too late
 		k.outbox = append(k.outbox, s)
@@ -232,7 +232,7 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 		k.forget(h) // the server has already requeued the message
 		return false
 	case ending || v.kind == verdictRelease:
-		s.back, s.delay = true, v.delay
+		s.release, s.delay = true, v.delay
 	default:
 		frame := nackOf(err)
 		s.nack = &frame
@@ -249,17 +249,17 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 // releaseKey releases the waiting messages of a routing key, so that they do not overtake an earlier message that will be
 // redelivered. The caller holds mu.
 func (k *consumer) releaseKey(key string) {
-	waiting := k.lanes.drop(func(h *held) bool { return h.delivery.RoutingKey == key })
+	waiting := k.lanes.drop(func(h *heldMessage) bool { return h.delivery.RoutingKey == key })
 	for _, h := range waiting {
 		h.waiting = false
 	}
 	if len(waiting) > 0 {
-		k.outbox = append(k.outbox, settlement{held: waiting, back: true})
+		k.outbox = append(k.outbox, settlement{held: waiting, release: true})
 	}
 }
 
 // forget removes a message that is settled or lost. The caller holds mu.
-func (k *consumer) forget(h *held) {
+func (k *consumer) forget(h *heldMessage) {
 	if k.held[h.delivery.Receipt] == h {
 		delete(k.held, h.delivery.Receipt)
 	}
@@ -274,9 +274,9 @@ func (k *consumer) forget(h *held) {
 func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if differ(k.log, frame.Log) {
+	if logsDiffer(k.log, frame.Log) {
 		for _, h := range k.held {
-			k.lose(h)
+			k.cancelLost(h)
 			k.forget(h)
 		}
 		k.outbox = nil
@@ -300,7 +300,7 @@ func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 // end cleans up after a closed connection. The server releases that connection's messages, with one exception: if it
 // announced the close, messages that were reported as being handled keep their leases until those expire.
 func (k *consumer) end(announced bool, lease time.Duration) {
-	waiting := k.lanes.drop(func(*held) bool { return true })
+	waiting := k.lanes.drop(func(*heldMessage) bool { return true })
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.reports.sock = nil
@@ -309,9 +309,9 @@ func (k *consumer) end(announced bool, lease time.Duration) {
 	}
 	for _, h := range k.held {
 		if announced && h.reported {
-			k.spare(h, lease)
+			k.keepAfterDisconnect(h, lease)
 		} else {
-			k.lose(h)
+			k.cancelLost(h)
 		}
 	}
 	kept := k.outbox[:0]
@@ -327,21 +327,21 @@ func (k *consumer) end(announced bool, lease time.Duration) {
 	k.outbox = kept
 }
 
-// spare lets a handler keep its message after a disconnect. The message is marked as lost when its lease expires,
+// keepAfterDisconnect lets a handler keep its message after a disconnect. The message is marked as lost when its lease expires,
 // unless a new connection has taken it over. The caller holds mu.
-func (k *consumer) spare(h *held, lease time.Duration) {
+func (k *consumer) keepAfterDisconnect(h *heldMessage, lease time.Duration) {
 	session := h.session
 	time.AfterFunc(time.Until(h.renewed.Add(lease)), func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if h.session == session {
-			k.lose(h)
+			k.cancelLost(h)
 		}
 	})
 }
 
-// lose tells the handler that the lease of its message is lost. The caller holds mu.
-func (k *consumer) lose(h *held) {
+// cancelLost tells the handler that the lease of its message is lost. The caller holds mu.
+func (k *consumer) cancelLost(h *heldMessage) {
 	h.lost = true
 	if h.cancel != nil {
 		h.cancel(ErrLeaseLost)
@@ -352,10 +352,10 @@ func (k *consumer) lose(h *held) {
 func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	stamp(deliveries, k.log)
+	setLog(deliveries, k.log)
 	now := time.Now()
 	for i := range deliveries {
-		h := &held{delivery: deliveries[i], session: session, received: now, renewed: now}
+		h := &heldMessage{delivery: deliveries[i], session: session, received: now, renewed: now}
 		left := lease
 		if !h.delivery.LeaseUntil.IsZero() { // a slow network or a suspended process may have used up part of the lease
 			left = min(left, h.delivery.LeaseUntil.Sub(now))
@@ -372,7 +372,7 @@ func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Dur
 		}
 		if k.failedKeys[h.delivery.RoutingKey] || k.returning > 0 {
 			k.blockKey(h)
-			k.outbox = append(k.outbox, settlement{held: []*held{h}, back: true})
+			k.outbox = append(k.outbox, settlement{held: []*heldMessage{h}, release: true})
 			signal(k.changed)
 			continue
 		}
@@ -381,13 +381,13 @@ func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Dur
 	}
 }
 
-func deliveryOf(h *held) string {
+func deliveryOf(h *heldMessage) string {
 	delivery, _, _ := strings.Cut(h.delivery.Receipt, ":")
 	return delivery
 }
 
 // stale returns the messages whose leases have not been renewed for the given duration, and marks them as renewed now.
-func (k *consumer) stale(session int, age time.Duration) (list []*held) {
+func (k *consumer) stale(session int, age time.Duration) (list []*heldMessage) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()

@@ -13,7 +13,7 @@ const ordered = "fifo"
 // session serves one connection until it ends.
 func (k *consumer) session(running context.Context, sock *socket) (began bool, err error) {
 	stop := context.AfterFunc(running, sock.drop)
-	data, err := sock.opening(api.FrameConsuming)
+	data, err := sock.readFirstFrame(api.FrameConsuming)
 	if !stop() && err == nil {
 		err = context.Cause(running)
 	}
@@ -26,7 +26,7 @@ func (k *consumer) session(running context.Context, sock *socket) (began bool, e
 	}
 	k.recordsCauses.Store(frame.Causes)
 	session := k.begin(sock, &frame)
-	defer func() { k.end(sock.said != nil, time.Duration(frame.Lease)) }()
+	defer func() { k.end(sock.serverError != nil, time.Duration(frame.Lease)) }()
 	if k.config.OnConsuming != nil {
 		k.config.OnConsuming(frame)
 	}

@@ -22,5 +22,5 @@ func TestNoHandlerBeginsAfterItsLease(t *testing.T) {
 	batch := k.lanes.next(1)
 	batch[0].until.Store(time.Now().UnixNano())
 	require.NoError(t, k.call(t.Context(), batch))
-	require.Equal(t, []settlement{{held: batch, back: true}}, k.outbox)
+	require.Equal(t, []settlement{{held: batch, release: true}}, k.outbox)
 }

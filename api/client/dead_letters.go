@@ -67,7 +67,7 @@ func (c *Client) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter)
 func (c *Client) Recover(
 	ctx context.Context, queue string, r api.RecoverRequest, progress func(api.RecoverResult),
 ) (api.RecoverResult, error) {
-	return inSteps(ctx, c, deadLetters(queue, "recover", r), progress)
+	return callWithProgress(ctx, c, deadLetters(queue, "recover", r), progress)
 }
 
 // Correct replaces a dead letter with a corrected message. The log keeps both, and their lineage joins them.
@@ -84,15 +84,15 @@ func (c *Client) Correct(ctx context.Context, queue string, id domain.MessageID,
 func (c *Client) PurgeDeadLetters(
 	ctx context.Context, queue string, r api.PurgeDeadLettersRequest, progress func(api.PurgeDeadLettersResult),
 ) (api.PurgeDeadLettersResult, error) {
-	return inSteps(ctx, c, deadLetters(queue, "purge", r), progress)
+	return callWithProgress(ctx, c, deadLetters(queue, "purge", r), progress)
 }
 
 func deadLetters(queue, verb string, body any) request {
 	return request{method: http.MethodPost, path: []string{"v1", "queues", queue, "dead-letters", verb}, body: body}
 }
 
-// inSteps reads a streamed response with one progress line per step. The last line is the result.
-func inSteps[T any](ctx context.Context, c *Client, r request, progress func(T)) (result T, err error) {
+// callWithProgress reads a streamed response with one progress line per step. The last line is the result.
+func callWithProgress[T any](ctx context.Context, c *Client, r request, progress func(T)) (result T, err error) {
 	if progress == nil {
 		return call[T](ctx, c, r)
 	}

@@ -77,7 +77,7 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
 	if len(batch) > 1 {
-		if err := safely(func() error { return p.handle(ctx, batch) }); err == nil || stops(err) {
+		if err := recoverPanic(func() error { return p.handle(ctx, batch) }); err == nil || stops(err) {
 			return err
 		}
 	}
@@ -86,7 +86,7 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 		if p.isRevoked(m) {
 			continue
 		}
-		switch err := p.one(ctx, m, withdrawn); {
+		switch err := p.retryMessage(ctx, m, withdrawn); {
 		case errors.Is(err, errAssignmentLost):
 		case stops(err):
 			stop = err // the whole batch counts as handled, so finish it before stopping
@@ -99,16 +99,16 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 
 func (p failurePolicy) isRevoked(m Message) bool { return p.revoked[assignment{m.Lease, m.Generation}] }
 
-// one retries the handler on a single message until it succeeds, or the replication point's failure policy gives up on
+// retryMessage retries the handler on a single message until it succeeds, or the replication point's failure policy gives up on
 // the message.
-func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan struct{}) error {
+func (p failurePolicy) retryMessage(ctx context.Context, m Message, withdrawn <-chan struct{}) error {
 	for wait := (backoff{}); ; {
 		select {
 		case <-withdrawn:
 			return errAssignmentLost
 		default:
 		}
-		failure := safely(func() error { return p.handle(ctx, []Message{m}) })
+		failure := recoverPanic(func() error { return p.handle(ctx, []Message{m}) })
 		if failure == nil || stops(failure) || ctx.Err() != nil {
 			return failure
 		}

@@ -11,7 +11,7 @@ import (
 // after each part of the log, with the messages of this part. The result has all messages.
 func (c *Client) Find(ctx context.Context, r api.FindRequest, progress func(api.Found)) (api.Found, error) {
 	var all []api.StoredMessage
-	found, err := inSteps(ctx, c, request{method: http.MethodPost, path: []string{"v1", "find"}, body: r}, func(f api.Found) {
+	found, err := callWithProgress(ctx, c, request{method: http.MethodPost, path: []string{"v1", "find"}, body: r}, func(f api.Found) {
 		all = append(all, f.Messages...)
 		if progress != nil {
 			progress(f)

@@ -11,8 +11,8 @@ import (
 // return sooner benefit from prefetching.
 const stallAfter = 100 * time.Millisecond
 
-// stall notices when all handlers of a consumer are busy, and none returns.
-type stall struct {
+// stallDetector notices when all handlers of a consumer are busy, and none returns.
+type stallDetector struct {
 	handlers int32
 	changed  chan struct{}
 	timer    *time.Timer
@@ -20,8 +20,8 @@ type stall struct {
 	overdue  atomic.Bool // all handlers were busy until the stall timer fired, and none has returned since
 }
 
-func newStall(handlers int, changed chan struct{}) *stall {
-	s := &stall{handlers: int32(handlers), changed: changed}
+func newStall(handlers int, changed chan struct{}) *stallDetector {
+	s := &stallDetector{handlers: int32(handlers), changed: changed}
 	s.timer = time.AfterFunc(longTime, func() {
 		s.overdue.Store(true)
 		signal(changed)
@@ -30,21 +30,21 @@ func newStall(handlers int, changed chan struct{}) *stall {
 	return s
 }
 
-func (s *stall) enter() {
+func (s *stallDetector) enter() {
 	if s.busy.Add(1) == s.handlers {
 		s.overdue.Store(false)
 		s.timer.Reset(stallAfter)
 	}
 }
 
-func (s *stall) leave() {
+func (s *stallDetector) leave() {
 	s.busy.Add(-1)
 	if s.overdue.Swap(false) {
 		signal(s.changed)
 	}
 }
 
-func (s *stall) stalled() bool { return s.overdue.Load() && s.busy.Load() == s.handlers }
+func (s *stallDetector) stalled() bool { return s.overdue.Load() && s.busy.Load() == s.handlers }
 
 // flowFrame returns the frame that pauses or resumes deliveries, or nil if the server is up to date. The caller holds
 // mu.
@@ -63,7 +63,7 @@ func (k *consumer) returnWaiting(timeout time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var (
-		waiting []*held
+		waiting []*heldMessage
 		overdue bool
 	)
 	for _, h := range k.held {
@@ -79,8 +79,8 @@ func (k *consumer) returnWaiting(timeout time.Duration) {
 		k.blockKey(h)
 	}
 	k.returning += len(waiting)
-	k.lanes.drop(func(h *held) bool { return h.returned })
-	k.outbox = append(k.outbox, settlement{held: waiting, back: true})
+	k.lanes.drop(func(h *heldMessage) bool { return h.returned })
+	k.outbox = append(k.outbox, settlement{held: waiting, release: true})
 }
 
 // revoke handles messages whose leases were lost. They will be redelivered, so in a FIFO queue it releases the messages
@@ -90,7 +90,7 @@ func (k *consumer) revoke(receipts []string) {
 	broken := map[lane]bool{}
 	for _, receipt := range receipts {
 		if h := k.held[receipt]; h != nil && !h.lost {
-			k.lose(h)
+			k.cancelLost(h)
 			k.blockKey(h)
 			broken[lane{deliveryOf(h), h.delivery.RoutingKey}] = k.fifo
 		}
@@ -98,11 +98,11 @@ func (k *consumer) revoke(receipts []string) {
 	if len(broken) == 0 {
 		return
 	}
-	for _, h := range k.lanes.drop(func(h *held) bool { return h.lost || broken[lane{deliveryOf(h), h.delivery.RoutingKey}] }) {
+	for _, h := range k.lanes.drop(func(h *heldMessage) bool { return h.lost || broken[lane{deliveryOf(h), h.delivery.RoutingKey}] }) {
 		if h.waiting = false; h.lost {
 			k.forget(h)
 		} else {
-			k.outbox = append(k.outbox, settlement{held: []*held{h}, back: true})
+			k.outbox = append(k.outbox, settlement{held: []*heldMessage{h}, release: true})
 		}
 	}
 	signal(k.changed)
@@ -110,7 +110,7 @@ func (k *consumer) revoke(receipts []string) {
 
 // blockKey marks the routing key of a FIFO message that will be redelivered as failed. A delivery can span several
 // frames, and messages with that key in its later frames must not overtake this one. The caller holds mu.
-func (k *consumer) blockKey(h *held) {
+func (k *consumer) blockKey(h *heldMessage) {
 	if k.fifo && deliveryOf(h) == k.delivery {
 		k.failedKeys[h.delivery.RoutingKey] = true
 	}

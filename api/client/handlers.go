@@ -18,8 +18,8 @@ func (e *panicError) Error() string { return fmt.Sprintf("panic: %v", e.value) }
 // errExited is the result of a handler that did not return.
 var errExited = errors.New("the handler called runtime.Goexit")
 
-// safely converts a panic to an error, including a panic in the returned error's own methods, as with a nil pointer.
-func safely(do func() error) (err error) {
+// recoverPanic converts a panic to an error, including a panic in the returned error's own methods, as with a nil pointer.
+func recoverPanic(do func() error) (err error) {
 	defer func() {
 		if value := recover(); value != nil {
 			err = &panicError{value, debug.Stack()}

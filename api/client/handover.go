@@ -32,7 +32,7 @@ func (s *subscription) assign(leases []domain.Lease) {
 		}
 		next, ok := dropped[by]
 		if !ok {
-			next = s.reach(by)
+			next = s.dispatchedEnd(by)
 		}
 		s.handovers[by] = next
 		signal(s.changed)
@@ -40,8 +40,8 @@ func (s *subscription) assign(leases []domain.Lease) {
 	maps.DeleteFunc(s.done, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
 }
 
-// reach returns the offset after the last message passed to a handler under a lease. The caller holds mu.
-func (s *subscription) reach(by domain.Lease) domain.Offset {
+// dispatchedEnd returns the offset after the last message passed to a handler under a lease. The caller holds mu.
+func (s *subscription) dispatchedEnd(by domain.Lease) domain.Offset {
 	for _, e := range slices.Backward(s.entries) {
 		if !e.mark && e.message.Lease == by {
 			return e.next

@@ -13,14 +13,14 @@ func (c *Client) inLog(log domain.LogID) *Client {
 	return &other
 }
 
-// differ reports whether two logs are known to be different. An older broker has no log ID.
-func differ(a, b domain.LogID) bool { return a != "" && b != "" && a != b }
+// logsDiffer reports whether two logs are known to be different. An older broker has no log ID.
+func logsDiffer(a, b domain.LogID) bool { return a != "" && b != "" && a != b }
 
-// stamp gives the messages of a response or frame their log, which the broker says only once.
-func stamp(reply any, log domain.LogID) {
+// setLog gives the messages of a response or frame their log, which the broker says only once.
+func setLog(reply any, log domain.LogID) {
 	switch r := reply.(type) {
 	case *api.PollResult:
-		stamp(r.Deliveries, log)
+		setLog(r.Deliveries, log)
 	case []api.Delivery:
 		for i := range r {
 			r[i].Log = log

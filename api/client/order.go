@@ -7,23 +7,23 @@ import (
 	"leat/eventstore/domain"
 )
 
-// order checks the order of stream offsets on a connection. Without a routing key filter, every offset must arrive.
+// offsetChecker checks the order of stream offsets on a connection. Without a routing key filter, every offset must arrive.
 // With a filter or in a consumer group, the offsets of each partition lease must ascend.
-type order struct {
+type offsetChecker struct {
 	sparse bool // some offsets may be missing
 	group  bool
 	next   map[domain.Lease]domain.Offset
 }
 
-func newOrder(sparse, group bool, next domain.Offset) order {
-	o := order{sparse: sparse || group, group: group, next: map[domain.Lease]domain.Offset{}}
+func newOrder(sparse, group bool, next domain.Offset) offsetChecker {
+	o := offsetChecker{sparse: sparse || group, group: group, next: map[domain.Lease]domain.Offset{}}
 	if !group {
 		o.next[domain.Lease{}] = next
 	}
 	return o
 }
 
-func (o *order) check(m *api.StreamMessage) error {
+func (o *offsetChecker) check(m *api.StreamMessage) error {
 	if next := o.next[m.Lease]; m.Offset < next || (m.Offset > next && !o.sparse) {
 		return &GapError{Want: next, Got: m.Offset}
 	}
@@ -33,7 +33,7 @@ func (o *order) check(m *api.StreamMessage) error {
 
 // end checks the next offset that a frame announces. Without a routing key filter, it must directly follow the last
 // message.
-func (o *order) end(next domain.Offset) error {
+func (o *offsetChecker) end(next domain.Offset) error {
 	if o.group {
 		return nil // the offset may go back when the member is assigned another partition
 	}
@@ -45,7 +45,7 @@ func (o *order) end(next domain.Offset) error {
 }
 
 // assign stops tracking the partition leases that this group member has lost.
-func (o *order) assign(leases []domain.Lease) {
+func (o *offsetChecker) assign(leases []domain.Lease) {
 	for by := range o.next {
 		if !slices.Contains(leases, by) {
 			delete(o.next, by)

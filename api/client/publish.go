@@ -93,7 +93,7 @@ func (c *Client) publishWithRetries(ctx context.Context, r request, channel stri
 		result, err := attempt(ctx)
 		problem, refused := errors.AsType[*api.Problem](err)
 		deadline, bounded := ctx.Deadline()
-		if !refused || !slower(problem) || !bounded || time.Until(deadline) <= problem.RetryAfter {
+		if !refused || !isThrottled(problem) || !bounded || time.Until(deadline) <= problem.RetryAfter {
 			return result, err
 		}
 		supervise.Sleep(ctx, max(problem.RetryAfter, firstWait))
@@ -106,8 +106,8 @@ func refusedWith(err error, code domain.Code) bool {
 	return ok && problem.Code == code
 }
 
-// slower reports whether the server wants the client to publish more slowly.
-func slower(problem *api.Problem) bool {
+// isThrottled reports whether the server wants the client to publish more slowly.
+func isThrottled(problem *api.Problem) bool {
 	return problem.Code == domain.QueueFull || problem.Code == domain.RateExceeded
 }
 

@@ -36,18 +36,18 @@ type PublisherConfig struct {
 
 func (c PublisherConfig) withDefaults() PublisherConfig {
 	d := PublisherConfig{BatchMessages: 1000, BatchBytes: 1 << 20, Flights: 4, PendingBytes: 64 << 20, RetryFor: time.Minute}
-	c.BatchMessages = min(positive(c.BatchMessages, d.BatchMessages), 10_000)
-	c.BatchBytes = positive(c.BatchBytes, d.BatchBytes)
-	c.Flights = positive(c.Flights, d.Flights)
-	c.PendingBytes = positive(c.PendingBytes, d.PendingBytes)
+	c.BatchMessages = min(positiveOr(c.BatchMessages, d.BatchMessages), 10_000)
+	c.BatchBytes = positiveOr(c.BatchBytes, d.BatchBytes)
+	c.Flights = positiveOr(c.Flights, d.Flights)
+	c.PendingBytes = positiveOr(c.PendingBytes, d.PendingBytes)
 	if c.RetryFor == 0 {
 		c.RetryFor = d.RetryFor
 	}
 	return c
 }
 
-// positive returns value, or fallback if value is not positive.
-func positive[T int | time.Duration](value, fallback T) T {
+// positiveOr returns value, or fallback if value is not positive.
+func positiveOr[T int | time.Duration](value, fallback T) T {
 	if value > 0 {
 		return value
 	}
@@ -77,23 +77,23 @@ func (e *UnansweredError) Unwrap() error { return e.Err }
 // The messages of a routing key are stored in the order of the calls. A key that waits for a full queue or an open
 // transaction does not block other keys.
 type Publisher struct {
-	client   *Client
-	channel  string
-	config   PublisherConfig
-	room     *semaphore.Weighted                                         // enforces PendingBytes
-	launch   func()                                                      // starts a goroutine that sends batches
-	stop     context.CancelFunc                                          // cancels all requests
-	joined   func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also cancelled when the publisher stops
-	requests sync.WaitGroup
+	client       *Client
+	channel      string
+	config       PublisherConfig
+	pendingLimit *semaphore.Weighted                                         // enforces PendingBytes
+	launch       func()                                                      // starts a goroutine that sends batches
+	stop         context.CancelFunc                                          // cancels all requests
+	joinContext  func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also cancelled when the publisher stops
+	requests     sync.WaitGroup
 
-	mu      sync.Mutex
-	queue   []*publication
-	bytes   int // total size of the queued messages
-	running int
-	closed  bool
-	flying  map[string]*flight // the in-flight batch of each routing key
-	paused  map[string]bool    // routing keys that are backing off before a retry
-	pause   time.Duration      // current backoff of the paused keys; reset when one makes progress
+	mu       sync.Mutex
+	queue    []*publication
+	bytes    int // total size of the queued messages
+	running  int
+	closed   bool
+	inFlight map[string]*inFlightBatch // the in-flight batch of each routing key
+	paused   map[string]bool           // routing keys that are backing off before a retry
+	pause    time.Duration             // current backoff of the paused keys; reset when one makes progress
 }
 
 // publication is a message that has no result yet.
@@ -104,12 +104,12 @@ type publication struct {
 	ordered bool      // must not be in flight concurrently with another request for its key
 
 	// The publisher's mu protects these fields until done is closed.
-	state  publicationState
-	unsure bool // an earlier attempt may have stored the message
-	paused bool // this message caused its routing key to back off
-	done   chan struct{}
-	result api.Published
-	err    error
+	state       publicationState
+	maybeStored bool // an earlier attempt may have stored the message
+	paused      bool // this message caused its routing key to back off
+	done        chan struct{}
+	result      api.Published
+	err         error
 }
 
 type publicationState int
@@ -123,12 +123,12 @@ const (
 // NewPublisher returns a publisher for one channel. Its owner must call Close.
 func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher {
 	config = config.withDefaults()
-	p := &Publisher{client: c, channel: channel, config: config, room: semaphore.NewWeighted(int64(config.PendingBytes))}
-	p.flying, p.paused = map[string]*flight{}, map[string]bool{}
+	p := &Publisher{client: c, channel: channel, config: config, pendingLimit: semaphore.NewWeighted(int64(config.PendingBytes))}
+	p.inFlight, p.paused = map[string]*inFlightBatch{}, map[string]bool{}
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
 	p.launch = func() { p.requests.Go(func() { p.sendBatches(ctx) }) }
-	p.joined = func(of context.Context) (context.Context, context.CancelFunc) {
+	p.joinContext = func(of context.Context) (context.Context, context.CancelFunc) {
 		of, cancel := context.WithCancel(of)
 		unhook := context.AfterFunc(ctx, cancel)
 		return of, func() {
@@ -171,7 +171,7 @@ func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*p
 	handled.Cause(ctx, &m, p.client.Causes(ctx))
 	mine := &publication{message: m, ordered: ordered, done: make(chan struct{}), until: time.Now().Add(p.config.RetryFor)}
 	mine.weight = min(int64(sizeOf(&m)+publicationOverhead), int64(p.config.PendingBytes))
-	if err := p.room.Acquire(ctx, mine.weight); err != nil {
+	if err := p.pendingLimit.Acquire(ctx, mine.weight); err != nil {
 		return nil, fmt.Errorf("publish: nothing was sent: %w", err)
 	}
 	return mine, p.enqueue(mine)
@@ -218,13 +218,13 @@ func (p *Publisher) enqueue(mine *publication) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		p.room.Release(mine.weight)
+		p.pendingLimit.Release(mine.weight)
 		return ErrClosed
 	}
 	p.queue = append(p.queue, mine)
 	p.bytes += sizeOf(&mine.message)
 	full := len(p.queue) >= p.config.BatchMessages || p.bytes >= p.config.BatchBytes
-	free := !p.paused[mine.message.RoutingKey] && (!mine.ordered || p.flying[mine.message.RoutingKey] == nil)
+	free := !p.paused[mine.message.RoutingKey] && (!mine.ordered || p.inFlight[mine.message.RoutingKey] == nil)
 	if free && (p.running == 0 || (full && p.running < p.config.Flights)) {
 		p.running++
 		p.launch()
@@ -243,13 +243,13 @@ func (p *Publisher) abandon(ctx context.Context, mine *publication) {
 		p.queue = slices.Delete(p.queue, i, i+1)
 		p.bytes -= sizeOf(&mine.message)
 	}
-	if mine.state == sent || mine.unsure {
+	if mine.state == sent || mine.maybeStored {
 		mine.err = &UnansweredError{ctx.Err()}
 	} else {
 		mine.err = fmt.Errorf("publish: nothing was sent: %w", ctx.Err())
 	}
 	if mine.state == waiting {
-		p.room.Release(mine.weight)
+		p.pendingLimit.Release(mine.weight)
 	}
 	mine.state = withdrawn
 }
@@ -265,7 +265,7 @@ func (m *publication) ended() bool {
 
 // end gives the result to the caller. The caller holds the publisher's mu.
 func (p *Publisher) end(m *publication, result api.Published, err error) {
-	p.room.Release(m.weight)
+	p.pendingLimit.Release(m.weight)
 	if m.paused {
 		p.pause = 0
 	}

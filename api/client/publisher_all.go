@@ -22,15 +22,15 @@ func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]a
 		deduplicated = deduplicated && messages[i].DedupID != ""
 	}
 	weight = min(weight, int64(p.config.PendingBytes))
-	if err := p.room.Acquire(ctx, weight); err != nil {
+	if err := p.pendingLimit.Acquire(ctx, weight); err != nil {
 		return nil, fmt.Errorf("publish: nothing was sent: %w", err)
 	}
-	defer p.room.Release(weight)
+	defer p.pendingLimit.Release(weight)
 	if !p.beginRequest() {
 		return nil, ErrClosed
 	}
 	defer p.requests.Done()
-	ctx, cancel := p.joined(ctx)
+	ctx, cancel := p.joinContext(ctx)
 	defer cancel()
 	return p.repeat(ctx, messages, deduplicated)
 }
@@ -55,12 +55,12 @@ func (p *Publisher) repeat(ctx context.Context, messages []api.Message, deduplic
 			return result.Messages, nil
 		}
 		f := outcomeOf(err)
-		unsure = unsure || f.unsure
+		unsure = unsure || f.maybeStored
 		after := wait.next()
 		if problem, ok := errors.AsType[*api.Problem](err); ok {
 			after = max(after, problem.RetryAfter)
 		}
-		if again := f.temporary && (!f.unsure || deduplicated) && time.Now().Before(until); again && supervise.Sleep(ctx, after) {
+		if again := f.temporary && (!f.maybeStored || deduplicated) && time.Now().Before(until); again && supervise.Sleep(ctx, after) {
 			continue
 		}
 		if unsure {

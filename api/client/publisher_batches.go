@@ -14,7 +14,7 @@ import (
 )
 
 // deliver retries a batch until each message has a result or is postponed while its key backs off.
-func (p *Publisher) deliver(ctx context.Context, f *flight, batch []*publication, partial bool) {
+func (p *Publisher) deliver(ctx context.Context, f *inFlightBatch, batch []*publication, partial bool) {
 	var wait backoff
 	for {
 		if batch = p.begin(ctx, f, batch); len(batch) == 0 {
@@ -41,14 +41,14 @@ func (p *Publisher) deliver(ctx context.Context, f *flight, batch []*publication
 
 // begin marks the messages of a batch as sent. It removes messages whose callers have given
 // up, and those that would overtake a postponed one.
-func (p *Publisher) begin(ctx context.Context, f *flight, batch []*publication) []*publication {
+func (p *Publisher) begin(ctx context.Context, f *inFlightBatch, batch []*publication) []*publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	ready := make([]*publication, 0, len(batch))
 	for _, m := range batch {
 		switch {
 		case m.state == withdrawn: // its caller has given up, and its memory is already released
-		case ctx.Err() != nil && m.unsure:
+		case ctx.Err() != nil && m.maybeStored:
 			p.end(m, api.Published{}, &UnansweredError{ErrClosed})
 		case ctx.Err() != nil:
 			p.end(m, api.Published{}, ErrClosed)
@@ -65,7 +65,7 @@ func (p *Publisher) begin(ctx context.Context, f *flight, batch []*publication) 
 // send publishes a batch and passes each message's result to its caller. If it returns an error, no caller has received
 // a result. If the server rejects the batch, none of it was stored, so send repeats the request with partial=true to
 // let each message succeed or fail separately.
-func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, partial bool) error {
+func (p *Publisher) send(ctx context.Context, f *inFlightBatch, batch []*publication, partial bool) error {
 	request := Batch{Messages: make([]api.Message, len(batch)), Partial: partial}
 	for i, m := range batch {
 		request.Messages[i] = m.message
@@ -89,7 +89,7 @@ func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, p
 	case concernsKey(err):
 		return err // none of the messages can be stored now
 	default:
-		p.halve(ctx, f, batch)
+		p.sendHalves(ctx, f, batch)
 		return nil
 	}
 }
@@ -99,13 +99,13 @@ func concernsKey(err error) bool {
 	return refusedWith(err, domain.QueueFull) || refusedWith(err, domain.Busy)
 }
 
-// halve sends the halves of a batch separately. This is necessary if the server rejects the batch as a whole, even with
+// sendHalves sends the halves of a batch separately. This is necessary if the server rejects the batch as a whole, even with
 // partial=true.
-func (p *Publisher) halve(ctx context.Context, f *flight, batch []*publication) {
+func (p *Publisher) sendHalves(ctx context.Context, f *inFlightBatch, batch []*publication) {
 	p.mu.Lock()
 	for _, m := range batch {
 		if m.state == withdrawn {
-			p.room.Release(m.weight)
+			p.pendingLimit.Release(m.weight)
 		} else {
 			m.state = waiting
 		}
@@ -134,7 +134,7 @@ func separable(err error) bool {
 }
 
 // respond passes the results to the callers, and postpones the messages that failed with a temporary error.
-func (p *Publisher) respond(f *flight, batch []*publication, results []api.Published) {
+func (p *Publisher) respond(f *inFlightBatch, batch []*publication, results []api.Published) {
 	p.mu.Lock()
 	for i, m := range batch {
 		if results[i].Error == nil {
@@ -162,14 +162,14 @@ func (p *Publisher) failed(batch []*publication, err error) (again []*publicatio
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, m := range batch {
-		m.unsure = m.unsure || f.unsure
+		m.maybeStored = m.maybeStored || f.maybeStored
 		switch {
 		case m.state == withdrawn:
-			p.room.Release(m.weight)
-		case f.temporary && (!f.unsure || m.message.DedupID != "") && time.Now().Before(m.until):
+			p.pendingLimit.Release(m.weight)
+		case f.temporary && (!f.maybeStored || m.message.DedupID != "") && time.Now().Before(m.until):
 			m.state = waiting
 			again = append(again, m)
-		case m.unsure:
+		case m.maybeStored:
 			p.end(m, api.Published{}, &UnansweredError{err})
 		default:
 			p.end(m, api.Published{}, err)
@@ -180,8 +180,8 @@ func (p *Publisher) failed(batch []*publication, err error) (again []*publicatio
 
 // outcome describes an error of a publish.
 type outcome struct {
-	temporary bool // the same request may succeed later
-	unsure    bool // the server may have stored the messages
+	temporary   bool // the same request may succeed later
+	maybeStored bool // the server may have stored the messages
 }
 
 func outcomeOf(err error) outcome {
@@ -191,7 +191,7 @@ func outcomeOf(err error) outcome {
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
 		return outcome{temporary: true}
 	}
-	return outcome{temporary: true, unsure: true}
+	return outcome{temporary: true, maybeStored: true}
 }
 
 func outcomeOfProblem(problem *api.Problem) outcome {
@@ -199,11 +199,11 @@ func outcomeOfProblem(problem *api.Problem) outcome {
 	case problem.Status == http.StatusTooManyRequests:
 		return outcome{temporary: true}
 	case problem.Status == http.StatusServiceUnavailable && problem.Code != "":
-		return outcome{temporary: true, unsure: problem.Uncertain}
+		return outcome{temporary: true, maybeStored: problem.Uncertain}
 	case problem.Code == domain.Internal:
-		return outcome{unsure: true}
+		return outcome{maybeStored: true}
 	case problem.Status >= http.StatusInternalServerError: // any other 5xx status comes from a proxy, not from the broker
-		return outcome{temporary: true, unsure: true}
+		return outcome{temporary: true, maybeStored: true}
 	default:
 		return outcome{}
 	}

@@ -8,16 +8,16 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// flight is an in-flight batch. To preserve order, no other batch may contain the routing keys of its ordered messages
+// inFlightBatch is an in-flight batch. To preserve order, no other batch may contain the routing keys of its ordered messages
 // until it completes.
-type flight struct {
+type inFlightBatch struct {
 	batch     []*publication
 	postponed []*publication  // requeued when the batch completes
 	blocked   map[string]bool // routing keys of the messages set aside for a retry
 }
 
 // postpone sets messages aside for a retry after a backoff, during which other keys proceed.
-func (f *flight) postpone(batch []*publication) {
+func (f *inFlightBatch) postpone(batch []*publication) {
 	for _, m := range batch {
 		if f.blocked == nil {
 			f.blocked = map[string]bool{}
@@ -31,16 +31,16 @@ func (f *flight) postpone(batch []*publication) {
 func (p *Publisher) sendBatches(ctx context.Context) {
 	for f := p.take(); f != nil; f = p.take() {
 		p.deliver(ctx, f, f.batch, false)
-		p.land(ctx, f)
+		p.completeBatch(ctx, f)
 	}
 }
 
 // take removes the next batch from the queue, skipping routing keys that are backing off or in another in-flight batch.
 // If there is no batch, the sending goroutine ends.
-func (p *Publisher) take() *flight {
+func (p *Publisher) take() *inFlightBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	f := &flight{}
+	f := &inFlightBatch{}
 	var (
 		skipped []*publication
 		bytes   int
@@ -49,7 +49,7 @@ func (p *Publisher) take() *flight {
 	for ; seen < len(p.queue) && len(f.batch) < p.config.BatchMessages; seen++ {
 		m := p.queue[seen]
 		key, size := m.message.RoutingKey, sizeOf(&m.message)
-		if other := p.flying[key]; p.paused[key] || (m.ordered && other != nil && other != f) {
+		if other := p.inFlight[key]; p.paused[key] || (m.ordered && other != nil && other != f) {
 			skipped = append(skipped, m)
 			continue
 		}
@@ -57,7 +57,7 @@ func (p *Publisher) take() *flight {
 			break
 		}
 		if m.ordered {
-			p.flying[key] = f
+			p.inFlight[key] = f
 		}
 		f.batch, bytes = append(f.batch, m), bytes+size
 	}
@@ -72,13 +72,13 @@ func (p *Publisher) take() *flight {
 	return f
 }
 
-// land completes an in-flight batch. Messages that must be retried later are requeued, and their routing keys back off.
-func (p *Publisher) land(ctx context.Context, f *flight) {
+// completeBatch completes an in-flight batch. Messages that must be retried later are requeued, and their routing keys back off.
+func (p *Publisher) completeBatch(ctx context.Context, f *inFlightBatch) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, m := range f.batch {
 		if m.ordered {
-			delete(p.flying, m.message.RoutingKey)
+			delete(p.inFlight, m.message.RoutingKey)
 		}
 	}
 	back := slices.DeleteFunc(f.postponed, func(m *publication) bool { return m.state == withdrawn })

@@ -12,9 +12,9 @@ const (
 	// reportBurst is the burst size of the rate limit on WorkingFrames, which tell the server which messages are in
 	// handlers.
 	reportBurst = 100
-	// reportEvery is how often a busy consumer tells the server which messages are being handled. It is the refill
+	// reportInterval is how often a busy consumer tells the server which messages are being handled. It is the refill
 	// interval of the rate limit on those reports.
-	reportEvery = 100 * time.Millisecond
+	reportInterval = 100 * time.Millisecond
 )
 
 // reports tells the server which messages are being handled, so that a consumer crash counts as a failed attempt only
@@ -31,7 +31,7 @@ type reports struct {
 }
 
 // finish notes that the handler of a message has returned.
-func (r *reports) finish(h *held) {
+func (r *reports) finish(h *heldMessage) {
 	if h.reported {
 		h.reported = false
 		r.finished = append(r.finished, h.delivery.Receipt)
@@ -40,7 +40,7 @@ func (r *reports) finish(h *held) {
 
 // reportDue reports whether the server must be told, with a WorkingFrame, before a handler starts on the batch. The
 // caller holds mu.
-func (k *consumer) reportDue(batch []*held) bool {
+func (k *consumer) reportDue(batch []*heldMessage) bool {
 	if k.reports.sock == nil {
 		return false
 	}
@@ -48,12 +48,12 @@ func (k *consumer) reportDue(batch []*held) bool {
 	return k.reports.credit > 0 || len(k.reports.finished) > 0 || slices.ContainsFunc(batch, suspect)
 }
 
-func suspect(h *held) bool { return h.delivery.Suspect || h.delivery.Attempt > 1 }
+func suspect(h *heldMessage) bool { return h.delivery.Suspect || h.delivery.Attempt > 1 }
 
 // report tells the server that a handler is about to start on the batch. If the rate limit is exhausted, it only
 // reports the messages whose handlers have finished.
-func (k *consumer) report(batch []*held) {
-	k.sendReport(func() []*held {
+func (k *consumer) report(batch []*heldMessage) {
+	k.sendReport(func() []*heldMessage {
 		if k.reports.credit == 0 && !slices.ContainsFunc(batch, suspect) {
 			return nil
 		}
@@ -68,8 +68,8 @@ func (k *consumer) watch() {
 		return
 	}
 	k.reports.watching = true
-	time.AfterFunc(reportEvery, func() {
-		k.sendReport(func() []*held {
+	time.AfterFunc(reportInterval, func() {
+		k.sendReport(func() []*heldMessage {
 			k.reports.watching, k.reports.credit = false, min(k.reports.credit+1, reportBurst)
 			return slices.Collect(maps.Values(k.held))
 		})
@@ -78,7 +78,7 @@ func (k *consumer) watch() {
 
 // sendReport sends a WorkingFrame, which tells the server which messages handlers have started and finished. The
 // candidates callback lists the messages that may have started, and is called with mu held.
-func (k *consumer) sendReport(candidates func() []*held) {
+func (k *consumer) sendReport(candidates func() []*heldMessage) {
 	k.reporting.Lock()
 	defer k.reporting.Unlock()
 	k.mu.Lock()

@@ -17,12 +17,12 @@ func (c *Client) Republish(ctx context.Context, r api.RepublishRequest, progress
 	if r.IDs != nil && *r.IDs == nil { // JSON's null would select all messages
 		r.IDs = &[]domain.MessageID{}
 	}
-	return inSteps(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes"}, body: r}, progress)
+	return callWithProgress(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes"}, body: r}, progress)
 }
 
 // ResumeRepublish continues a republish from its last step.
 func (c *Client) ResumeRepublish(ctx context.Context, id domain.Position, progress func(api.Republish)) (api.Republish, error) {
-	return inSteps(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes", id.String(), "resume"}}, progress)
+	return callWithProgress(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes", id.String(), "resume"}}, progress)
 }
 
 // Republishes returns a page of republishes, newest first. cursor is "" for the first page. limit is the page size; 0

@@ -35,7 +35,7 @@ type RequestConfig struct {
 // Request publishes a message and waits for its Reply. After the timeout, the error is
 // context.DeadlineExceeded, and the request may or may not have been handled.
 func (c *Client) Request(ctx context.Context, channel string, m api.Message, config RequestConfig) (api.Delivery, error) {
-	ctx, cancel := context.WithTimeout(ctx, positive(config.Timeout, 30*time.Second))
+	ctx, cancel := context.WithTimeout(ctx, positiveOr(config.Timeout, 30*time.Second))
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	queue, id := cmp.Or(config.ReplyTo, channel+".replies"), rand.Text()
@@ -50,10 +50,10 @@ func (c *Client) Request(ctx context.Context, channel string, m api.Message, con
 	if err := sendable(&m); err != nil {
 		return api.Delivery{}, err
 	}
-	if err := persist(ctx, func() error { return c.declareReplies(ctx, queue) }); err != nil {
+	if err := retryTemporary(ctx, func() error { return c.declareReplies(ctx, queue) }); err != nil {
 		return api.Delivery{}, err
 	}
-	err = persist(ctx, func() error {
+	err = retryTemporary(ctx, func() error {
 		_, err := c.Publish(ctx, channel, m)
 		return err
 	})
@@ -80,7 +80,7 @@ func (c *Client) awaitReply(ctx context.Context, queue, id string) (api.Delivery
 	poll := api.PollRequest{Max: 1, Wait: api.Duration(replyPoll), Lease: api.Duration(replyLease), RoutingKeys: []string{id}}
 	var replies []api.Delivery
 	for len(replies) == 0 {
-		err := persist(ctx, func() (err error) {
+		err := retryTemporary(ctx, func() (err error) {
 			replies, err = c.Poll(ctx, queue, poll)
 			return err
 		})
@@ -108,7 +108,7 @@ func (c *Client) Reply(ctx context.Context, request api.Delivery, m api.Message)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	return persist(ctx, func() error {
+	return retryTemporary(ctx, func() error {
 		if _, err := c.Publish(ctx, queue, m); !refusedWith(err, domain.DedupConflict) {
 			return err
 		}
@@ -116,8 +116,8 @@ func (c *Client) Reply(ctx context.Context, request api.Delivery, m api.Message)
 	})
 }
 
-// persist repeats an idempotent call after temporary errors, until the context ends.
-func persist(ctx context.Context, call func() error) error {
+// retryTemporary repeats an idempotent call after temporary errors, until the context ends.
+func retryTemporary(ctx context.Context, call func() error) error {
 	for wait := (backoff{}); ; {
 		err := call()
 		if err == nil || !outcomeOf(err).temporary {

@@ -41,13 +41,13 @@ type settlementWriter struct {
 
 // extension is a pending request to extend leases, with their earliest expiry if the server grants it.
 type extension struct {
-	held  []*held
+	held  []*heldMessage
 	until time.Time
 }
 
 func newSettlementWriter(k *consumer, sock *socket, session int, lease time.Duration) *settlementWriter {
 	return &settlementWriter{
-		k: k, sock: sock, session: session, lease: positive(lease, 30*time.Second),
+		k: k, sock: sock, session: session, lease: positiveOr(lease, 30*time.Second),
 		gone: make(chan struct{}), unconfirmed: map[int64]settlement{}, extensions: map[int64]extension{},
 	}
 }
@@ -76,7 +76,7 @@ func (c *settlementWriter) run(running context.Context) {
 			c.sock.drop() // the reading goroutine reports the error
 			return
 		}
-		if last && c.quiet() {
+		if last && c.allConfirmed() {
 			c.sock.close()
 			return
 		}
@@ -97,7 +97,7 @@ func (c *settlementWriter) run(running context.Context) {
 		case <-ending:
 			ending, idle = nil, c.k.idle
 		case <-idle:
-			idle, last, deadline = nil, true, time.After(settleWithin)
+			idle, last, deadline = nil, true, time.After(settleTimeout)
 		case <-deadline:
 			c.sock.drop()
 			return
@@ -142,7 +142,7 @@ func (c *settlementWriter) next() any {
 			frame.Stack = ""
 		}
 		return frame
-	case s.back:
+	case s.release:
 		return api.SettleFrame{Type: api.FrameRelease, ID: c.last, Receipts: s.receipts(), Delay: api.Duration(s.delay)}
 	default:
 		return api.SettleFrame{Type: api.FrameAck, ID: c.last, Receipts: s.receipts()}
@@ -157,11 +157,11 @@ func (c *settlementWriter) gather() settlement {
 		c.k.outbox = c.k.outbox[1:]
 		return first
 	}
-	all := settlement{back: first.back, delay: first.delay}
+	all := settlement{release: first.release, delay: first.delay}
 	rest := make([]settlement, 0, len(c.k.outbox))
 	for _, s := range c.k.outbox {
 		room := maxReceipts - len(all.held)
-		if s.nack != nil || s.back != all.back || s.delay != all.delay || room == 0 {
+		if s.nack != nil || s.release != all.release || s.delay != all.delay || room == 0 {
 			rest = append(rest, s)
 			continue
 		}
@@ -202,8 +202,8 @@ func (c *settlementWriter) wait() time.Duration {
 	return max(time.Until(c.notBefore), time.Millisecond)
 }
 
-// quiet reports whether the server has responded to all settlements.
-func (c *settlementWriter) quiet() bool {
+// allConfirmed reports whether the server has responded to all settlements.
+func (c *settlementWriter) allConfirmed() bool {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()
 	return len(c.k.outbox) == 0 && len(c.unconfirmed) == 0

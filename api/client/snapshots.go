@@ -63,7 +63,7 @@ func UpdateState[S any](
 			return nil, err
 		}
 		// A snapshot of a trimmed history would hide the gap from later updates.
-		if len(h.Messages) >= positive(snapshots.Every, 100) && !slices.ContainsFunc(h.Gaps, trimmed) {
+		if len(h.Messages) >= positiveOr(snapshots.Every, 100) && !slices.ContainsFunc(h.Gaps, trimmed) {
 			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, s.State, h.Basis})
 		}
 		return decide(s.State)

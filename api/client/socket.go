@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// handshakeWithin is the timeout for the server's first response.
-	handshakeWithin = 10 * time.Second
-	// writeWithin is the timeout for writing a frame.
-	writeWithin = 10 * time.Second
+	// handshakeTimeout is the timeout for the server's first response.
+	handshakeTimeout = 10 * time.Second
+	// writeTimeout is the timeout for writing a frame.
+	writeTimeout = 10 * time.Second
 	// defaultSilence is how long the server may be silent before the client reconnects. It exceeds two of the server's
 	// ping intervals.
 	defaultSilence = 45 * time.Second
@@ -36,11 +36,11 @@ func (e *finalError) Unwrap() error { return e.error }
 
 // socket is a WebSocket connection. One goroutine reads, and one goroutine writes.
 type socket struct {
-	conn    *websocket.Conn
-	silence *time.Timer // ends the connection if no frame arrives in time
-	after   time.Duration
-	said    *api.Problem // the error that the server sent before closing
-	frame   bytes.Buffer // buffer for the next frame
+	conn        *websocket.Conn
+	idleTimer   *time.Timer // ends the connection if no frame arrives in time
+	after       time.Duration
+	serverError *api.Problem // the error that the server sent before closing
+	frame       bytes.Buffer // buffer for the next frame
 }
 
 // keptBuffer is the largest read buffer that a socket reuses for its next frame.
@@ -49,12 +49,12 @@ const keptBuffer = 1 << 20
 // dial opens a WebSocket. The silence parameter is its idle timeout: the connection is closed if the server sends
 // nothing for that long.
 func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*socket, error) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeWithin)
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	s := &socket{after: positive(silence, defaultSilence)}
+	s := &socket{after: positiveOr(silence, defaultSilence)}
 	alive := make(chan struct{}) // closed once s is initialized
 	header := http.Header{}
-	if err := c.sign(header); err != nil {
+	if err := c.authenticate(header); err != nil {
 		return nil, err
 	}
 	//nolint:bodyclose // the package closes it, and leaves the beginning of what it read
@@ -62,7 +62,7 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 		HTTPClient: c.http, HTTPHeader: header,
 		OnPingReceived: func(context.Context, []byte) bool {
 			<-alive
-			s.silence.Reset(s.after)
+			s.idleTimer.Reset(s.after)
 			return true
 		},
 	})
@@ -71,7 +71,7 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 	}
 	conn.SetReadLimit(maxFrame)
 	s.conn = conn
-	s.silence = time.AfterFunc(s.after, func() { _ = conn.CloseNow() })
+	s.idleTimer = time.AfterFunc(s.after, func() { _ = conn.CloseNow() })
 	close(alive)
 	return s, nil
 }
@@ -101,7 +101,7 @@ func (s *socket) read() ([]byte, error) {
 	if _, err := s.frame.ReadFrom(reader); err != nil {
 		return nil, s.ended(err)
 	}
-	s.silence.Reset(s.after)
+	s.idleTimer.Reset(s.after)
 	data := bytes.Clone(s.frame.Bytes())
 	if s.frame.Reset(); s.frame.Cap() > keptBuffer {
 		s.frame = bytes.Buffer{}
@@ -119,8 +119,8 @@ func (s *socket) ended(err error) error {
 		return fmt.Errorf("connection lost: %w", err)
 	}
 	code := api.CloseCode(closed.Code)
-	var end error = s.said
-	if s.said == nil {
+	var end error = s.serverError
+	if s.serverError == nil {
 		end = fmt.Errorf("connection closed: %w", closed)
 	}
 	if code.Reconnect() || closed.Code == websocket.StatusNormalClosure {
@@ -135,7 +135,7 @@ func (s *socket) write(frame any) error {
 	if err != nil {
 		return fmt.Errorf("write frame: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), writeWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
 	defer cancel()
 	if err := s.conn.Write(ctx, websocket.MessageText, data); err != nil {
 		return fmt.Errorf("write frame: %w", err)
@@ -151,7 +151,7 @@ func (s *socket) close() {
 
 // drop closes the connection without a close frame.
 func (s *socket) drop() {
-	s.silence.Stop()
+	s.idleTimer.Stop()
 	_ = s.conn.CloseNow()
 }
 
@@ -183,13 +183,13 @@ func (s *socket) problemFrame(data []byte) (api.ErrorFrame, error) {
 		return frame, errors.New("read frame: an error without a problem")
 	}
 	if frame.Close != 0 {
-		s.said = frame.Problem
+		s.serverError = frame.Problem
 	}
 	return frame, nil
 }
 
-// opening reads the first frame. It returns an error if the frame has another type.
-func (s *socket) opening(want string) ([]byte, error) {
+// readFirstFrame reads the first frame. It returns an error if the frame has another type.
+func (s *socket) readFirstFrame(want string) ([]byte, error) {
 	for {
 		data, err := s.read()
 		if err != nil {
@@ -207,14 +207,14 @@ func (s *socket) opening(want string) ([]byte, error) {
 			if err != nil {
 				return nil, err
 			}
-			s.said = frame.Problem
+			s.serverError = frame.Problem
 		default: // skip unknown frames from newer servers
 		}
 	}
 }
 
-// line describes a connection that Client.hold keeps open by reconnecting.
-type line struct {
+// reconnectSpec describes a connection that Client.keepConnected keeps open by reconnecting.
+type reconnectSpec struct {
 	request  func() request // returns the request for the next connection
 	failFast bool
 	silence  time.Duration
@@ -225,8 +225,8 @@ type line struct {
 	logger  *slog.Logger // logs disconnects if the lost callback is nil
 }
 
-// hold reconnects after each lost connection. It returns nil when the context ends, or a non-retryable error.
-func (c *Client) hold(ctx context.Context, l line) error {
+// keepConnected reconnects after each lost connection. It returns nil when the context ends, or a non-retryable error.
+func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 	var wait backoff
 	for first := true; ; {
 		dialled := time.Now()

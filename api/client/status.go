@@ -76,7 +76,7 @@ func (c *Client) Topology(ctx context.Context, options TopologyOptions) (api.Top
 // error.
 func (c *Client) Ready(ctx context.Context) (api.Readiness, error) {
 	return call[api.Readiness](ctx, c, request{
-		method: http.MethodGet, path: []string{"readyz"}, query: url.Values{"verbose": {"true"}}, also: http.StatusServiceUnavailable,
+		method: http.MethodGet, path: []string{"readyz"}, query: url.Values{"verbose": {"true"}}, extraSuccessStatus: http.StatusServiceUnavailable,
 	})
 }
 

@@ -85,10 +85,10 @@ type SubscribeConfig struct {
 }
 
 func (c SubscribeConfig) withDefaults() SubscribeConfig {
-	c.Window = positive(c.Window, 1000)
-	c.MaxBatch = positive(c.MaxBatch, 100)
-	c.Concurrency = positive(c.Concurrency, 1)
-	c.Grace = positive(c.Grace, 10*time.Second)
+	c.Window = positiveOr(c.Window, 1000)
+	c.MaxBatch = positiveOr(c.MaxBatch, 100)
+	c.Concurrency = positiveOr(c.Concurrency, 1)
+	c.Grace = positiveOr(c.Grace, 10*time.Second)
 	return c
 }
 
@@ -146,7 +146,7 @@ func (c *Client) Subscribe(ctx context.Context, stream string, config SubscribeC
 ) error {
 	config.MaxBatch = 1
 	return c.subscribe(ctx, stream, config, func(ctx context.Context, batch []Message) error {
-		return handle(c.handling(ctx, batch[0].MessageID), batch[0])
+		return handle(c.handlerContext(ctx, batch[0].MessageID), batch[0])
 	})
 }
 
@@ -179,13 +179,13 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	})
 	defer ended()
 
-	l := line{
+	l := reconnectSpec{
 		request: s.request, failFast: s.config.FailFast, silence: s.config.Silence, lost: s.config.OnLost, logger: slog.With("stream", s.stream),
 		session: func(sock *socket) (bool, error) { return s.session(running, sock) },
 	}
-	err := c.hold(running, l)
+	err := c.keepConnected(running, l)
 	if refusedWith(err, domain.UnknownField) && s.withoutHandover() {
-		err = c.hold(running, l)
+		err = c.keepConnected(running, l)
 	}
 	if err != nil {
 		// Cancel the running handlers, because another subscriber may already be processing their messages.

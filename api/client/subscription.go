@@ -24,8 +24,8 @@ type subscription struct {
 	handle batchHandler
 	// changed is signaled when there are new commits or acks.
 	changed chan struct{}
-	idle    chan struct{} // closed after all handlers have ended
-	lanes   *lanes[int]   // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
+	idle    chan struct{}    // closed after all handlers have ended
+	lanes   *keyedQueue[int] // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
 
 	mu         sync.Mutex
 	ready      sync.Cond // uses mu; signaled on new messages and on close
@@ -52,12 +52,12 @@ type subscription struct {
 	first, taken int
 	// received is the offset after the last received message. It applies only outside a consumer group.
 	received domain.Offset
-	order    order
+	order    offsetChecker
 	// done maps each partition lease to the offset below which all messages were handled. Outside a consumer group, the
 	// only key is the zero lease.
-	done    map[domain.Lease]domain.Offset
-	handled int // number of handled messages
-	told    int // number of handled messages as of the last ack or commit
+	done          map[domain.Lease]domain.Offset
+	handled       int // number of handled messages
+	reportedCount int // number of handled messages as of the last ack or commit
 	// The since field is the sequence number of the first connection after the replication point was last reset.
 	// Messages received on earlier connections are ignored. The confirmed field is the offset after the last commit
 	// that the server confirmed.
@@ -95,7 +95,7 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 	}
 	s.ready.L = &s.mu
 	if config.Concurrency > 1 {
-		s.lanes = newLanes[int]()
+		s.lanes = newKeyedQueue[int]()
 	}
 	return s
 }
@@ -191,7 +191,7 @@ func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) 
 	case !s.group && next > s.received:
 		s.add(entry{next: next, session: s.sessions, mark: true, done: true})
 		s.received = next
-	case s.group && s.config.Key != "" && time.Since(s.marked) > markEvery:
+	case s.group && s.config.Key != "" && time.Since(s.marked) > markInterval:
 		// The client must commit past the messages that its key pattern filters out.
 		s.add(entry{next: next, session: s.sessions, mark: true, done: true, leases: s.leases})
 		s.marked = time.Now()
@@ -241,7 +241,7 @@ func (s *subscription) advance() {
 func (s *subscription) commits() bool { return s.config.Point != "" && !s.config.NoCommit }
 
 // owesAck reports whether an ack is due, to keep the server's flow-control window open. The caller holds mu.
-func (s *subscription) owesAck() bool { return s.handled-s.told >= max(1, s.config.Window/4) }
+func (s *subscription) owesAck() bool { return s.handled-s.reportedCount >= max(1, s.config.Window/4) }
 
 // signal does a non-blocking send on a wake-up channel.
 func signal(tokens chan struct{}) {
@@ -251,8 +251,8 @@ func signal(tokens chan struct{}) {
 	}
 }
 
-// markEvery is how often a group member commits past the messages that its key pattern filters out.
-const markEvery = time.Second
+// markInterval is how often a group member commits past the messages that its key pattern filters out.
+const markInterval = time.Second
 
 // work starts the handlers. It calls stop when a handler returns an error.
 func (s *subscription) work(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
@@ -319,15 +319,15 @@ func (s *subscription) take() (number int, batch []Message) {
 func (s *subscription) call(ctx context.Context, number int, batch []Message, stop context.CancelCauseFunc) {
 	err := errExited
 	defer func() {
-		if s.conclude(ctx, number, batch, err); err != nil {
+		if s.recordResult(ctx, number, batch, err); err != nil {
 			stop(err)
 		}
 	}()
-	err = safely(func() error { return s.handle(handled.With(ctx, batch, identifyMessage), batch) })
+	err = recoverPanic(func() error { return s.handle(handled.With(ctx, batch, identifyMessage), batch) })
 }
 
-// conclude notes the result of a handler.
-func (s *subscription) conclude(ctx context.Context, number int, batch []Message, err error) {
+// recordResult notes the result of a handler.
+func (s *subscription) recordResult(ctx context.Context, number int, batch []Message, err error) {
 	succeeded := err == nil || stops(err)
 	s.mu.Lock()
 	if succeeded {
@@ -342,7 +342,7 @@ func (s *subscription) conclude(ctx context.Context, number int, batch []Message
 		s.err = fmt.Errorf("handle offset %d: %w", batch[0].Offset, err)
 	}
 	if err != nil {
-		s.shut()
+		s.stopDispatch()
 	}
 	s.mu.Unlock()
 	if s.lanes != nil && succeeded {
@@ -354,11 +354,11 @@ func (s *subscription) conclude(ctx context.Context, number int, batch []Message
 func (s *subscription) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.shut()
+	s.stopDispatch()
 }
 
-// shut stops passing messages to handlers. Unlike with close, the caller holds mu.
-func (s *subscription) shut() {
+// stopDispatch stops passing messages to handlers. Unlike with close, the caller holds mu.
+func (s *subscription) stopDispatch() {
 	s.closed = true
 	s.ready.Broadcast()
 	if s.lanes != nil {

@@ -14,7 +14,7 @@ import (
 // session serves one connection until it ends.
 func (s *subscription) session(running context.Context, sock *socket) (began bool, err error) {
 	stop := context.AfterFunc(running, sock.drop)
-	data, err := sock.opening(api.FrameSubscribed)
+	data, err := sock.readFirstFrame(api.FrameSubscribed)
 	if !stop() && err == nil {
 		err = context.Cause(running)
 	}
@@ -116,7 +116,7 @@ func (s *subscription) hear(sock *socket, p *commitWriter, kind string, data []b
 		if err != nil {
 			return err
 		}
-		p.saw(frame.Next)
+		p.noteReceived(frame.Next)
 		return s.accept(frame.Messages, frame.Next)
 	case api.FrameHeartbeat:
 		frame, err := decode[api.HeartbeatFrame](data)
@@ -124,7 +124,7 @@ func (s *subscription) hear(sock *socket, p *commitWriter, kind string, data []b
 			return err
 		}
 		s.notePause(frame.Paused)
-		p.saw(*frame.Next)
+		p.noteReceived(*frame.Next)
 		return s.accept(nil, *frame.Next)
 	case api.FrameCommitted:
 		frame, err := decode[api.CommittedFrame](data)

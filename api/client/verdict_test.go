@@ -38,7 +38,7 @@ func TestVerdicts(t *testing.T) {
 		{errors.Join(BatchError{nil}, failure), verdictFailure},
 		{loopError{}, verdictFailure},
 	} {
-		assert.Equal(t, c.want, verdictOf(safely(func() error { return c.err })).kind, i)
+		assert.Equal(t, c.want, verdictOf(recoverPanic(func() error { return c.err })).kind, i)
 	}
 }
 

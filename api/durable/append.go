@@ -51,13 +51,13 @@ func (s *Server) publish(w http.ResponseWriter, r *Request, state *queries.Durab
 	})
 	if isCode(err, eventstore.StreamIsClosed) {
 		if state, failed := s.config.Queries.DurableStream(r.Context(), r.Name); failed == nil {
-			s.place(w.Header(), &state, state.End, true)
+			s.setOffsetHeaders(w.Header(), &state, state.End, true)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	s.place(w.Header(), state, *result.Messages[len(messages)-1].Offset+1, false)
+	s.setOffsetHeaders(w.Header(), state, *result.Messages[len(messages)-1].Offset+1, false)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
@@ -73,12 +73,12 @@ func (s *Server) appendNumbered(w http.ResponseWriter, r *Request, state *querie
 		header.Set(headerExpected, strconv.FormatInt(done.Seq+1, 10))
 		header.Set(headerReceived, strconv.FormatInt(request.Seq, 10))
 	case isCode(err, eventstore.StreamIsClosed):
-		s.place(header, state, done.End, true)
+		s.setOffsetHeaders(header, state, done.End, true)
 	}
 	if err != nil {
 		return err
 	}
-	s.place(header, state, done.End, done.Closed)
+	s.setOffsetHeaders(header, state, done.End, done.Closed)
 	if done.Closed && !done.Duplicate {
 		s.config.Closed(done.Channel)
 	}

@@ -60,7 +60,7 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 
 // describe sets the stream metadata headers of a HEAD response.
 func (s *Server) describe(header http.Header, state *queries.DurableStream) {
-	s.place(header, state, state.End, state.Closed)
+	s.setOffsetHeaders(header, state, state.End, state.Closed)
 	header.Set("Content-Type", state.ContentType)
 	if state.DeleteAfter > 0 {
 		header.Set(headerTTL, seconds(state.DeleteAfter))

@@ -74,7 +74,7 @@ func (s *Server) fork(r *Request, spec *specification) error {
 	}
 	fork.Offset = page.Next - eventstore.Offset(len(page.Messages))
 	spec.Source, spec.First, spec.End = source.ID, source.First, fork.Offset
-	if err := spec.cut(&page, source.ContentType); err != nil {
+	if err := spec.applySubOffset(&page, source.ContentType); err != nil {
 		return err
 	}
 	fork.Ancestors = []string{fork.Source}
@@ -85,9 +85,9 @@ func (s *Server) fork(r *Request, spec *specification) error {
 	return nil
 }
 
-// cut moves the fork point past the requested offset by the protocol's sub-offset. For a JSON stream, the sub-offset is
+// applySubOffset moves the fork point past the requested offset by the protocol's sub-offset. For a JSON stream, the sub-offset is
 // a number of further messages to inherit. Otherwise it is a number of bytes of the next message.
-func (spec *specification) cut(page *queries.StreamPage, contentType string) error {
+func (spec *specification) applySubOffset(page *queries.StreamPage, contentType string) error {
 	sub := spec.Stream.Fork.SubOffset
 	switch {
 	case sub == 0:

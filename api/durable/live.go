@@ -49,7 +49,7 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 		closed = fresh.Closed && fresh.End == batch.Next.Offset
 	}
 	header := w.Header()
-	s.place(header, state, batch.Next.Offset, closed)
+	s.setOffsetHeaders(header, state, batch.Next.Offset, closed)
 	if whole {
 		header.Set(headerUpToDate, isTrue)
 	}

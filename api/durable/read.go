@@ -63,7 +63,7 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 // readPage responds with the available messages, without waiting.
 func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	if start.Kind == eventstore.StartLatest {
-		s.place(w.Header(), state, state.End, state.Closed)
+		s.setOffsetHeaders(w.Header(), state, state.End, state.Closed)
 		w.Header().Set(headerUpToDate, isTrue)
 		s.write(w, r, bodyOf(nil, state.ContentType))
 		return nil
@@ -78,7 +78,7 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	whole := page.Next == page.End
 	closed := whole && state.Closed
 	header := w.Header()
-	s.place(header, state, page.Next, closed)
+	s.setOffsetHeaders(header, state, page.Next, closed)
 	header.Set("Cache-Control", "private, no-cache") // there may be more at the same offset later
 	if whole {
 		header.Set(headerUpToDate, isTrue)

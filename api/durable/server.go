@@ -113,8 +113,8 @@ func (s *Server) remove(w http.ResponseWriter, r *Request) error {
 // closes reports whether the request closes its stream.
 func closes(r *Request) bool { return strings.EqualFold(r.Header.Get(headerClosed), isTrue) }
 
-// place sets the response headers for the next offset and for a closed stream.
-func (s *Server) place(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
+// setOffsetHeaders sets the response headers for the next offset and for a closed stream.
+func (s *Server) setOffsetHeaders(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
 	header.Set(headerNext, s.nameOf(state.Place(next)))
 	if closed {
 		header.Set(headerClosed, isTrue)

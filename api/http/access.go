@@ -32,11 +32,11 @@ func (s *server) admit(c *call, r route) (err error) {
 	if err != nil {
 		return err
 	}
-	if c.actor, err = c.as("Leat-Client", client); err != nil {
+	if c.actor, err = c.actorFor("Leat-Client", client); err != nil {
 		return err
 	}
 	c.need, c.channel = r.need, r.channel(c)
-	if err := s.Access.Check(c.identity, c.need, c.channel); err != nil || !r.op.reads {
+	if err := s.Access.Check(c.identity, c.need, c.channel); err != nil || !r.op.readsMessages {
 		return err
 	}
 	return s.Commands.NoteRead(c.ctx(), c.actor, c.op.id, 0, c.channel)
@@ -47,7 +47,7 @@ func (r route) channel(c *call) string {
 	if strings.HasPrefix(r.path, durable.Root) {
 		return c.name()
 	}
-	for _, noun := range nouns {
+	for _, noun := range confusableSegments {
 		if strings.HasPrefix(r.path, "/v1/"+noun+"/{name}") {
 			return c.name()
 		}
@@ -108,5 +108,5 @@ func (c *call) consumer(name string) (string, error) {
 	if name == "" {
 		return c.actor, nil
 	}
-	return c.as("consumer", name)
+	return c.actorFor("consumer", name)
 }

@@ -16,13 +16,13 @@ import (
 type eventFraming interface {
 	contentType() string
 	event(b []byte, e api.Event) []byte
-	life(b []byte) []byte
+	heartbeat(b []byte) []byte
 	end(b []byte, p *api.Problem) []byte
 }
 
 func (ndjson) event(b []byte, e api.Event) []byte { return e.AppendLine(b) }
 
-func (ndjson) life(b []byte) []byte { return append(b, '\n') }
+func (ndjson) heartbeat(b []byte) []byte { return append(b, '\n') }
 
 func (sse) event(b []byte, e api.Event) []byte {
 	b = append(b, "id: "...)
@@ -31,11 +31,11 @@ func (sse) event(b []byte, e api.Event) []byte {
 	return append(e.AppendLine(b), '\n')
 }
 
-func (sse) life(b []byte) []byte { return append(b, ": heartbeat\n\n"...) }
+func (sse) heartbeat(b []byte) []byte { return append(b, ": heartbeat\n\n"...) }
 
-// piecesAhead is how many chunks are read ahead of the one being written, so that a slow client holds no database
+// chunksAhead is how many chunks are read ahead of the one being written, so that a slow client holds no database
 // resources.
-const piecesAhead = 2
+const chunksAhead = 2
 
 // allEvents streams all events that match the filter. It opens the log before it writes any headers, so that a failure
 // to open it still gets an HTTP error status.
@@ -43,7 +43,7 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
-		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
+		_ = control.SetWriteDeadline(time.Now().Add(endTimeout))
 	})
 	defer release()
 	log, err := s.Queries.ReadLog(ctx, filter)
@@ -59,7 +59,7 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 	w := lineWriter{c: c, control: control, timeout: s.Stuck}
 	err = w.write(ctx, nil)
 	if err == nil {
-		r := &eventWriter{LogReader: log, framing: f, head: s.Head, follow: filter.Follow, plain: filter.WithoutPayload, heartbeat: s.Heartbeat}
+		r := &eventWriter{LogReader: log, framing: f, head: s.Head, follow: filter.Follow, omitPayloads: filter.WithoutPayload, heartbeat: s.Heartbeat}
 		err = r.copy(ctx, &w)
 	}
 	info := infoOf(c.r)
@@ -68,7 +68,7 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 		return nil
 	}
 	info.end = clientClosed
-	if err = endOf(ctx, err); w.broken || errors.Is(err, context.Canceled) {
+	if err = endCause(ctx, err); w.broken || errors.Is(err, context.Canceled) {
 		return nil
 	}
 	// The status was sent already, so the problem comes after the events.
@@ -81,17 +81,17 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 // eventWriter writes the events of a log reader into a response.
 type eventWriter struct {
 	*queries.LogReader
-	framing   eventFraming
-	head      *eventstore.Head
-	follow    bool
-	plain     bool // omit payloads
-	heartbeat time.Duration
-	free      chan []byte
-	told      time.Time // when a chunk was last sent
+	framing      eventFraming
+	head         *eventstore.Head
+	follow       bool
+	omitPayloads bool // omit payloads
+	heartbeat    time.Duration
+	free         chan []byte
+	lastSent     time.Time // when a chunk was last sent
 }
 
-// piece is a chunk of encoded events.
-type piece struct {
+// eventChunk is a chunk of encoded events.
+type eventChunk struct {
 	text   []byte
 	events int64
 }
@@ -100,9 +100,9 @@ type piece struct {
 func (r *eventWriter) copy(ctx context.Context, w *lineWriter) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	pieces := make(chan piece)
-	r.free = make(chan []byte, piecesAhead)
-	for range piecesAhead {
+	pieces := make(chan eventChunk)
+	r.free = make(chan []byte, chunksAhead)
+	for range chunksAhead {
 		r.free <- nil
 	}
 	failed := make(chan error, 1)
@@ -125,8 +125,8 @@ func (r *eventWriter) copy(ctx context.Context, w *lineWriter) error {
 }
 
 // read sends chunks until all events are read. With follow, it waits for new events.
-func (r *eventWriter) read(ctx context.Context, to chan<- piece) error {
-	r.told = time.Now()
+func (r *eventWriter) read(ctx context.Context, to chan<- eventChunk) error {
+	r.lastSent = time.Now()
 	for {
 		for !r.Done() {
 			if err := r.readOn(ctx, to); err != nil {
@@ -143,8 +143,8 @@ func (r *eventWriter) read(ctx context.Context, to chan<- piece) error {
 }
 
 // readOn sends the next events. If it finds none for a while, it sends a heartbeat.
-func (r *eventWriter) readOn(ctx context.Context, to chan<- piece) error {
-	var p piece
+func (r *eventWriter) readOn(ctx context.Context, to chan<- eventChunk) error {
+	var p eventChunk
 	select {
 	case p.text = <-r.free:
 	case <-ctx.Done():
@@ -153,7 +153,7 @@ func (r *eventWriter) readOn(ctx context.Context, to chan<- piece) error {
 	p.text = p.text[:0]
 	err := r.Next(ctx, func(e *queries.Event) {
 		event := EventOf(e)
-		if r.plain {
+		if r.omitPayloads {
 			event.Payload, event.PayloadBase64 = nil, nil
 		}
 		p.text = r.framing.event(p.text, event)
@@ -162,8 +162,8 @@ func (r *eventWriter) readOn(ctx context.Context, to chan<- piece) error {
 	if err != nil {
 		return err
 	}
-	if p.events == 0 && time.Since(r.told) >= r.heartbeat {
-		p.text = r.framing.life(p.text)
+	if p.events == 0 && time.Since(r.lastSent) >= r.heartbeat {
+		p.text = r.framing.heartbeat(p.text)
 	}
 	if len(p.text) == 0 {
 		r.free <- p.text
@@ -172,8 +172,8 @@ func (r *eventWriter) readOn(ctx context.Context, to chan<- piece) error {
 	return r.send(ctx, to, p)
 }
 
-func (r *eventWriter) send(ctx context.Context, to chan<- piece, p piece) error {
-	r.told = time.Now()
+func (r *eventWriter) send(ctx context.Context, to chan<- eventChunk, p eventChunk) error {
+	r.lastSent = time.Now()
 	select {
 	case to <- p:
 		return nil
@@ -183,7 +183,7 @@ func (r *eventWriter) send(ctx context.Context, to chan<- piece, p piece) error 
 }
 
 // wait waits for new events in the log, and sends heartbeats meanwhile.
-func (r *eventWriter) wait(ctx context.Context, to chan<- piece) error {
+func (r *eventWriter) wait(ctx context.Context, to chan<- eventChunk) error {
 	waiting, cancel := context.WithTimeout(ctx, r.heartbeat)
 	defer cancel()
 	settled, err := r.head.Wait(waiting, r.Settled())
@@ -191,7 +191,7 @@ func (r *eventWriter) wait(ctx context.Context, to chan<- piece) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, context.DeadlineExceeded):
-		return r.send(ctx, to, piece{text: r.framing.life((<-r.free)[:0])})
+		return r.send(ctx, to, eventChunk{text: r.framing.heartbeat((<-r.free)[:0])})
 	case err != nil:
 		return err
 	}

@@ -31,7 +31,7 @@ const (
 
 // skipDamaged applies headerSkipDamaged, except to a response that other requests may share.
 func (c *call) skipDamaged() {
-	if c.r.Header.Get(headerSkipDamaged) == "true" && !c.op.shared {
+	if c.r.Header.Get(headerSkipDamaged) == "true" && !c.op.cacheable {
 		ctx, skipped := archive.SkipDamaged(c.ctx())
 		c.r, c.skipped = c.r.WithContext(ctx), skipped
 	}
@@ -48,7 +48,7 @@ func (c *call) damage() *api.Problem {
 
 var takeOverArchiveDoc = operation{
 	id: "takeOverArchive", summary: "Let a restored database replace its original",
-	about: "Its mirrors continue, and it may write to the original's archives. The original can then no longer continue them, " +
+	description: "Its mirrors continue, and it may write to the original's archives. The original can then no longer continue them, " +
 		"and the erasures of this database are applied to them. The request is idempotent, and needs no archive.",
 	responses: []response{{status: http.StatusNoContent, doc: "This database has replaced its original."}},
 }

@@ -36,7 +36,7 @@ func (s *server) asOf(c *call) (*queries.Moment, error) {
 	} else {
 		at, bad := literal.Time(text, time.UTC)
 		if bad != nil {
-			return nil, invalid("asOf", "is not a position of the log, so it %v%s", bad, plusAdvice(text))
+			return nil, invalid("asOf", "is not a position of the log, so it %v%s", bad, unescapedPlusHint(text))
 		}
 		m, err = s.Queries.MomentOf(c.ctx(), at)
 	}

@@ -41,14 +41,14 @@ func (c *call) read(limit int64) ([]byte, error) {
 		c.discardBody()
 		return nil, err
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return nil, eventstore.NewError(api.RequestTimeout, "Nothing more of the body came for %v.", c.stuck)
+		return nil, eventstore.NewError(api.RequestTimeout, "Nothing more of the body came for %v.", c.idleTimeout)
 	default:
 		return nil, eventstore.NewError(eventstore.InvalidRequest, "The body ended early: %v.", err)
 	}
 }
 
-// discardWithin is the timeout for draining the body of a rejected request.
-const discardWithin = 500 * time.Millisecond
+// discardTimeout is the timeout for draining the body of a rejected request.
+const discardTimeout = 500 * time.Millisecond
 
 // discardBody skips a refused body. A client that is still writing would otherwise see a connection reset instead of
 // the error, and could not tell that nothing was stored.
@@ -56,7 +56,7 @@ func (c *call) discardBody() {
 	unsent := c.account.Held() == 0 && c.r.Header.Get("Expect") != ""
 	c.account.Close()
 	c.w.Header().Set("Connection", "close") // the read deadline may leave the connection unusable
-	if !unsent && http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(discardWithin)) == nil {
+	if !unsent && http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(discardTimeout)) == nil {
 		_, _ = io.Copy(io.Discard, c.r.Body)
 	}
 }

@@ -22,27 +22,27 @@ import (
 
 // call holds the request and response writer that a handler works with.
 type call struct {
-	w        http.ResponseWriter
-	r        *http.Request
-	params   gin.Params
-	op       operation
-	query    values
-	account  budget.Account    // memory of the body, and of what is decoded from it
-	identity access.Identity   // the user whose credentials were checked; handlers run only if they are valid
-	need     access.Right      // the right that the request needs on its channel
-	channel  string            // "" stands for all channels
-	actor    string            // user/client, where client is the Leat-Client header or else the remote host
-	stuck    time.Duration     // idle timeout for a client that neither sends nor reads
-	expected time.Time         // when the read deadline was last set
-	log      eventstore.LogID  // the log that the broker serves
-	namedLog eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
-	wrote    bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
-	acked    *api.SettleResult // a poll's committed acks, which an error response reports too
-	skipped  func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
+	w                http.ResponseWriter
+	r                *http.Request
+	params           gin.Params
+	op               operation
+	query            queryValues
+	account          budget.Account    // memory of the body, and of what is decoded from it
+	identity         access.Identity   // the user whose credentials were checked; handlers run only if they are valid
+	need             access.Right      // the right that the request needs on its channel
+	channel          string            // "" stands for all channels
+	actor            string            // user/client, where client is the Leat-Client header or else the remote host
+	idleTimeout      time.Duration     // idle timeout for a client that neither sends nor reads
+	deadlineSetAt    time.Time         // when the read deadline was last set
+	log              eventstore.LogID  // the log that the broker serves
+	namedLog         eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
+	mayHaveCommitted bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
+	acked            *api.SettleResult // a poll's committed acks, which an error response reports too
+	skipped          func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
 }
 
-// as returns the actor name, user/client, for a client or consumer name. field names the input in errors.
-func (c *call) as(field, name string) (string, error) {
+// actorFor returns the actor name, user/client, for a client or consumer name. field names the input in errors.
+func (c *call) actorFor(field, name string) (string, error) {
 	if c.identity.User == "" {
 		return name, nil
 	}
@@ -92,7 +92,7 @@ type bodyReader struct {
 func (b *bodyReader) Read(p []byte) (int, error) {
 	// Extend the read deadline only once a tenth of the idle timeout has passed. Doing so on every read would be
 	// expensive.
-	if time.Since(b.call.expected) > b.call.stuck/10 {
+	if time.Since(b.call.deadlineSetAt) > b.call.idleTimeout/10 {
 		b.call.expectBody()
 	}
 	return b.from.Read(p)
@@ -104,8 +104,8 @@ func (c *call) expectBody() {
 	if c.r.Body == http.NoBody {
 		return
 	}
-	c.expected = time.Now()
-	_ = http.NewResponseController(c.w).SetReadDeadline(c.expected.Add(c.stuck))
+	c.deadlineSetAt = time.Now()
+	_ = http.NewResponseController(c.w).SetReadDeadline(c.deadlineSetAt.Add(c.idleTimeout))
 }
 
 // decode reads a JSON body into a type of package api.
@@ -152,7 +152,7 @@ func (c *call) write(status int, contentType string, data []byte) {
 	c.w.WriteHeader(status)
 	if len(data) > pieceSize { // a large write may block on the network, so it needs a deadline
 		control := http.NewResponseController(c.w)
-		_ = control.SetWriteDeadline(time.Now().Add(c.stuck + time.Duration(len(data)/slowestReader)*time.Second))
+		_ = control.SetWriteDeadline(time.Now().Add(c.idleTimeout + time.Duration(len(data)/slowestReader)*time.Second))
 		defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	}
 	// A write error means that the client has disconnected, which net/http handles.

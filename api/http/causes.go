@@ -29,7 +29,7 @@ func (s *server) causeGuard(c *call, messages []commands.Message) func(channel s
 
 var getFlowDoc = operation{
 	id: "getFlow", summary: "Get the flow of a message: what caused it and what it caused, through copies too",
-	about: "Pages go outward: first the message, then its ancestors, its descendants, and other relatives, each from near to far. " +
+	description: "Pages go outward: first the message, then its ancestors, its descendants, and other relatives, each from near to far. " +
 		"Messages of channels that the user may not read are left out.",
 	query: paging(query[string]("scope",
 		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them"),
@@ -103,7 +103,7 @@ func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
 
 var listFlowsDoc = operation{
 	id: "listFlows", summary: "List between which channels messages have caused others",
-	about: "The projection causes counts them. The list leaves out deleted channels, and those that the user may neither read nor configure.",
+	description: "The projection causes counts them. The list leaves out deleted channels, and those that the user may neither read nor configure.",
 	query: []parameter{
 		query[string]("channel", "only flows from or to this channel"),
 		query[string]("since", "count from the beginning of this day in UTC; default: 7 days ago"),
@@ -116,7 +116,7 @@ func (s *server) listFlows(c *call) (err error) {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	if filter.Channels, _, err = s.permitted(c, access.Configure|access.Read, ""); err != nil {
+	if filter.Channels, _, err = s.permittedChannels(c, access.Configure|access.Read, ""); err != nil {
 		return err
 	}
 	flows, complete, err := s.Queries.ObservedFlows(c.ctx(), filter)

@@ -11,8 +11,8 @@ import (
 )
 
 var listChannelsDoc = operation{
-	id: "listChannels", shared: true, summary: "List channels by name, with counts",
-	about: asOfAbout + " Such a response has no streams, because a stream keeps its own history." +
+	id: "listChannels", cacheable: true, summary: "List channels by name, with counts",
+	description: asOfAbout + " Such a response has no streams, because a stream keeps its own history." +
 		" Any of the other parameters paginates the response. A page takes no asOf, and its order may change before the next page.",
 	query: paging(
 		asOfParameter(),
@@ -45,7 +45,7 @@ func (s *server) listChannels(c *call) error {
 	var page queries.ChannelPage
 	if moment != nil {
 		page.Channels, err = s.Queries.ChannelsAsOf(c.ctx(), *moment)
-	} else if filter.Channels, _, err = s.permitted(c, access.OnChannel, ""); err == nil {
+	} else if filter.Channels, _, err = s.permittedChannels(c, access.OnChannel, ""); err == nil {
 		page, err = s.Queries.Channels(c.ctx(), filter)
 	}
 	if err != nil {
@@ -65,10 +65,10 @@ func (s *server) listChannels(c *call) error {
 
 var declareChannelDoc = operation{
 	id: "declareChannel", summary: "Declare a channel (idempotent)",
-	bodies: mayTake[api.ChannelSpec](),
+	bodies: optionalJSONBody[api.ChannelSpec](),
 	responses: []response{
-		gives[api.Channel](http.StatusCreated, "The channel did not exist before."),
-		gives[api.Channel](http.StatusOK, "The channel exists with these settings."),
+		jsonResponse[api.Channel](http.StatusCreated, "The channel did not exist before."),
+		jsonResponse[api.Channel](http.StatusOK, "The channel exists with these settings."),
 	},
 }
 
@@ -106,7 +106,7 @@ func (s *server) declareChannel(c *call) error {
 }
 
 var getChannelDoc = operation{
-	id: "getChannel", shared: true, summary: "Get a channel, with counts", about: asOfAbout,
+	id: "getChannel", cacheable: true, summary: "Get a channel, with counts", description: asOfAbout,
 	query:     []parameter{asOfParameter()},
 	responses: ok[api.Channel]("The channel."),
 }
@@ -130,7 +130,7 @@ func (s *server) getChannel(c *call) error {
 
 var alterChannelDoc = operation{
 	id: "alterChannel", summary: "Change settings of a channel's policy",
-	bodies:    takes[api.ChannelPatch](),
+	bodies:    jsonBody[api.ChannelPatch](),
 	responses: ok[api.Channel]("The channel as it is now."),
 }
 

@@ -10,8 +10,8 @@ import (
 )
 
 var listCircuitsDoc = operation{
-	id: "listCircuits", shared: true, summary: "List circuit breakers that are not closed, by queue and routing key",
-	about: asOfAbout + " A circuit that was closing at that moment is shown as open or half open.",
+	id: "listCircuits", cacheable: true, summary: "List circuit breakers that are not closed, by queue and routing key",
+	description: asOfAbout + " A circuit that was closing at that moment is shown as open or half open.",
 	query: paging(
 		asOfParameter(),
 		query[string]("channel", "only circuits of this queue"),
@@ -81,19 +81,19 @@ var circuitKey = []parameter{query[string]("routingKey", "routing key of the cir
 var (
 	openCircuitDoc = operation{
 		id: "openCircuit", summary: openSummary, query: circuitKey,
-		bodies: mayTake[struct{}](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](turnResponse),
 	}
 	openCircuitOfDoc = operation{
 		id: "openCircuitOf", summary: openSummary,
-		bodies: mayTake[struct{}](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](turnResponse),
 	}
 	closeCircuitDoc = operation{
 		id: "closeCircuit", summary: closeSummary, query: circuitKey,
-		bodies: mayTake[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
 	}
 	closeCircuitOfDoc = operation{
 		id: "closeCircuitOf", summary: closeSummary,
-		bodies: mayTake[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
 	}
 )
 

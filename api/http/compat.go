@@ -43,7 +43,7 @@ func (s *server) withAliases(routes []route) []route {
 	alias := func(id, method, path, successor string) route {
 		r := routes[slices.IndexFunc(routes, func(r route) bool { return r.method == method && r.path == successor })]
 		r.path, r.op.id, r.op.deprecated = path, id, true
-		r.op.about = fmt.Sprintf("Use %s %s.", method, successor)
+		r.op.description = fmt.Sprintf("Use %s %s.", method, successor)
 		return r
 	}
 	list := alias("listReplays", get, "/v1/replays", "/v1/republishes")

@@ -28,9 +28,9 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
-	about:     "Settings that have their defaults are left out. Users and virtual hosts are there for administrators only, and replication points only without asOf.",
-	query:     []parameter{asOfParameter()},
-	responses: ok[api.Configuration]("The configuration."),
+	description: "Settings that have their defaults are left out. Users and virtual hosts are there for administrators only, and replication points only without asOf.",
+	query:       []parameter{asOfParameter()},
+	responses:   ok[api.Configuration]("The configuration."),
 }
 
 func (s *server) getConfiguration(c *call) error {
@@ -60,7 +60,7 @@ var configurationQuery = []parameter{
 
 var planConfigurationDoc = operation{
 	id: "planConfiguration", summary: "Compare a configuration with what is declared now", safe: true,
-	about: "Without a body, this is the configuration that was applied last: so the plan shows what was changed by hand since. " +
+	description: "Without a body, this is the configuration that was applied last: so the plan shows what was changed by hand since. " +
 		"Who may configure channels may plan changes of them and of their links, without prune.",
 	bodies:    configurationBodies,
 	query:     configurationQuery,
@@ -69,10 +69,10 @@ var planConfigurationDoc = operation{
 
 var applyConfigurationDoc = operation{
 	id: "applyConfiguration", summary: "Apply a configuration atomically",
-	about:     "Without a body, this is the configuration that was applied last. A configuration with users or virtual hosts needs an administrator.",
-	bodies:    configurationBodies,
-	query:     configurationQuery,
-	responses: ok[api.Plan]("What was done."),
+	description: "Without a body, this is the configuration that was applied last. A configuration with users or virtual hosts needs an administrator.",
+	bodies:      configurationBodies,
+	query:       configurationQuery,
+	responses:   ok[api.Plan]("What was done."),
 }
 
 func (s *server) planConfiguration(c *call) error { return s.respondWithPlan(c, false) }

@@ -12,7 +12,7 @@ import (
 )
 
 var consumeDoc = operation{
-	id: "consume", summary: "Consume a queue: the broker pushes its messages over a WebSocket", socket: true, about: consumeAbout,
+	id: "consume", summary: "Consume a queue: the broker pushes its messages over a WebSocket", socket: true, description: consumeAbout,
 	query: []parameter{
 		query[int]("prefetch", "how many deliveries may be outstanding, 1 to 65535; default 100"),
 		query[string]("lease", "lease of each delivery, such as 30s; default: the lease of the queue's policy"),

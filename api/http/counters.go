@@ -128,7 +128,7 @@ func (k *counters) metrics(channels []queries.ChannelStatus, totals map[eventsto
 	for i := range channels {
 		c := &channels[i]
 		now := tallyOf(c, totals[c.ID])
-		if count[c.Kind]++; count[c.Kind] <= mostLabels {
+		if count[c.Kind]++; count[c.Kind] <= maxLabels {
 			list = now.appendMetrics(list, c.Kind, c.Name)
 			continue
 		}
@@ -139,8 +139,8 @@ func (k *counters) metrics(channels []queries.ChannelStatus, totals map[eventsto
 	}
 	k.before = beyond
 	for kind, rest := range k.others {
-		if count[kind] > mostLabels {
-			list = rest.appendMetrics(list, kind, others)
+		if count[kind] > maxLabels {
+			list = rest.appendMetrics(list, kind, overflowLabel)
 		}
 	}
 	return list

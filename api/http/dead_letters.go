@@ -19,9 +19,9 @@ import (
 	"leat/queries"
 )
 
-// selecting returns the query parameters that filter dead letters, followed by the given ones. values.deadLetters
+// deadLetterParameters returns the query parameters that filter dead letters, followed by the given ones. values.deadLetters
 // parses the filters.
-func selecting(more ...parameter) []parameter {
+func deadLetterParameters(more ...parameter) []parameter {
 	return append([]parameter{
 		query[string]("routingKey", "only dead letters with this routing key"),
 		query[string]("reason", "only dead letters with this reason: "+strings.Join(eventstore.DeathReasons(), ", ")),
@@ -32,7 +32,7 @@ func selecting(more ...parameter) []parameter {
 	}, more...)
 }
 
-func (v *values) deadLetters() queries.DeadLettersFilter {
+func (v *queryValues) deadLetters() queries.DeadLettersFilter {
 	return queries.DeadLettersFilter{
 		RoutingKey: v.optional("routingKey"),
 		Reason:     v.keyword("reason", eventstore.DeathReasons()...),
@@ -45,9 +45,9 @@ func (v *values) deadLetters() queries.DeadLettersFilter {
 }
 
 var groupDeadLettersDoc = operation{
-	id: "groupDeadLetters", shared: true, summary: "Count the dead letters of all queues by queue and reason, the largest groups first",
-	about: "To list or recover exactly a group, filter by its reason, detail and errorClass, empty where the group has none. The broker counts for about a second; complete tells whether it has counted all.",
-	query: selecting(
+	id: "groupDeadLetters", cacheable: true, summary: "Count the dead letters of all queues by queue and reason, the largest groups first",
+	description: "To list or recover exactly a group, filter by its reason, detail and errorClass, empty where the group has none. The broker counts for about a second; complete tells whether it has counted all.",
+	query: deadLetterParameters(
 		query[string]("channel", "only dead letters of this queue; default: of all queues whose dead letters the user may see"),
 		query[string]("by", "reason (the default); errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
 		query[int]("limit", "maximum number of groups, 1 to 1000; default 100")),
@@ -72,7 +72,7 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 	if filter.Queue != "" {
 		err = s.allow(c, access.Recover|access.Read, filter.Queue)
 	} else {
-		filter.Channels, _, err = s.permitted(c, access.Recover|access.Read, "")
+		filter.Channels, _, err = s.permittedChannels(c, access.Recover|access.Read, "")
 	}
 	if err != nil {
 		return err
@@ -92,8 +92,8 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 }
 
 var listDeadLettersDoc = operation{
-	id: "listDeadLetters", summary: "List the dead letters of a queue, by message id", about: asOfAbout, reads: true,
-	query:     paging(selecting(asOfParameter(), payloadParameter, payloadLimitParameter)...),
+	id: "listDeadLetters", summary: "List the dead letters of a queue, by message id", description: asOfAbout, readsMessages: true,
+	query:     paging(deadLetterParameters(asOfParameter(), payloadParameter, payloadLimitParameter)...),
 	responses: ok[api.DeadLetterPage]("A page of dead letters."),
 }
 
@@ -119,9 +119,9 @@ const progressResponse = "If Accept asks for NDJSON: a line with the results so 
 
 var recoverDoc = operation{
 	id: "recoverDeadLetters", summary: "Recover or redrive dead letters, in batches of about 100,000",
-	bodies: takes[api.RecoverRequest](),
+	bodies: jsonBody[api.RecoverRequest](),
 	responses: []response{
-		gives[api.RecoverResult](http.StatusOK, "The result for all selected dead letters. If the request ends earlier, the steps before its end stay done."),
+		jsonResponse[api.RecoverResult](http.StatusOK, "The result for all selected dead letters. If the request ends earlier, the steps before its end stay done."),
 		{http.StatusOK, progressResponse, nil, ndjsonType},
 	},
 }
@@ -145,7 +145,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 		}
 		req.To = *wire.To
 	}
-	return inSteps(c, recovered, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
+	return runWithProgress(c, recovered, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
 		req.Progress = progress
 		return s.Commands.Recover(c.ctx(), req)
 	})
@@ -153,9 +153,9 @@ func (s *server) recoverDeadLetters(c *call) error {
 
 var correctDoc = operation{
 	id: "correctDeadLetter", summary: "Replace a dead letter with a corrected message; the log keeps both",
-	about:     "The caller also needs the right publish on the channel that gets the correction. A repeated request gets message_not_dead, and publishes nothing.",
-	bodies:    takes[api.CorrectRequest](),
-	responses: []response{gives[api.CorrectResult](http.StatusCreated, "The correction is stored, and the dead letter has left its queue.")},
+	description: "The caller also needs the right publish on the channel that gets the correction. A repeated request gets message_not_dead, and publishes nothing.",
+	bodies:      jsonBody[api.CorrectRequest](),
+	responses:   []response{jsonResponse[api.CorrectResult](http.StatusCreated, "The correction is stored, and the dead letter has left its queue.")},
 }
 
 func (s *server) correctDeadLetter(c *call) error {
@@ -214,9 +214,9 @@ func (s *server) correctedType(c *call, req *commands.CorrectRequest) (string, e
 
 var purgeDeadLettersDoc = operation{
 	id: "purgeDeadLetters", summary: "Purge dead letters, in batches of about 100,000; the log keeps them",
-	bodies: takes[api.PurgeDeadLettersRequest](),
+	bodies: jsonBody[api.PurgeDeadLettersRequest](),
 	responses: []response{
-		gives[api.PurgeDeadLettersResult](http.StatusOK, "The result for all selected dead letters."),
+		jsonResponse[api.PurgeDeadLettersResult](http.StatusOK, "The result for all selected dead letters."),
 		{http.StatusOK, progressResponse, nil, ndjsonType},
 	},
 }
@@ -230,7 +230,7 @@ func (s *server) purgeDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	return inSteps(c, purgedDead, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
+	return runWithProgress(c, purgedDead, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
 		req.Progress = progress
 		return s.Commands.PurgeDeadLetters(c.ctx(), req)
 	})
@@ -261,10 +261,10 @@ func (c *call) deadLetters(ids []eventstore.MessageID, filter *api.DeadLettersFi
 	return d, nil
 }
 
-// inSteps runs a command that may take many steps. If Accept asks for NDJSON, the response has a line
+// runWithProgress runs a command that may take many steps. If Accept asks for NDJSON, the response has a line
 // for each step. An error after the first line breaks the connection.
-func inSteps[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, error)) error {
-	c.wrote = true // each step commits, so a later error does not mean that nothing changed
+func runWithProgress[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, error)) error {
+	c.mayHaveCommitted = true // each step commits, so a later error does not mean that nothing changed
 	if !strings.Contains(c.r.Header.Get("Accept"), ndjsonType) {
 		result, err := run(nil)
 		if err != nil {

@@ -22,7 +22,7 @@ func (s *server) durableRoutes() []route {
 	routes := []route{
 		of(put, access.Configure, operation{}),
 		of(post, access.Publish, operation{hot: true}),
-		of(get, access.Consume|access.Read, operation{id: "readDurableStream", hot: true, reads: true}),
+		of(get, access.Consume|access.Read, operation{id: "readDurableStream", hot: true, readsMessages: true}),
 		of(http.MethodHead, access.Consume|access.Read, operation{hot: true}),
 		of(remove, access.Configure, operation{}),
 		of(http.MethodOptions, access.Everyone, operation{}),
@@ -65,7 +65,7 @@ func (s *server) serveDurable(c *call) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
-		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
+		_ = control.SetWriteDeadline(time.Now().Add(endTimeout))
 	})
 	defer func() {
 		release()
@@ -73,7 +73,7 @@ func (s *server) serveDurable(c *call) error {
 	}()
 	request.Request = c.r.WithContext(ctx)
 	if err := s.durable.Serve(c.w, request); err != nil {
-		return endOf(ctx, err)
+		return endCause(ctx, err)
 	}
 	return nil
 }

@@ -14,13 +14,13 @@ import (
 
 var eraseDoc = operation{
 	id: "erase", summary: "Permanently erase the content of messages",
-	about: "Erases payloads, headers, routing keys, dedup ids and failure reasons, with all copies in all queues and streams. A message that waits in a queue is removed from it. " +
+	description: "Erases payloads, headers, routing keys, dedup ids and failure reasons, with all copies in all queues and streams. A message that waits in a queue is removed from it. " +
 		"The log keeps the events of the messages. A message.erased event names the user that erased them. Seals and " +
 		"proofs stay valid. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
 		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and includes them in its result. Other archives are erased by leat archive.",
-	bodies: takes[api.EraseRequest](),
+	bodies: jsonBody[api.EraseRequest](),
 	responses: []response{
-		gives[api.Erasure](http.StatusOK, "The messages are erased."),
+		jsonResponse[api.Erasure](http.StatusOK, "The messages are erased."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line with the progress after each step. The last line is the response.", nil, ndjsonType},
 	},
 }
@@ -60,7 +60,7 @@ func (s *server) erase(c *call) error {
 		return found, truncated, err
 	}
 	c.op.safe = req.DryRun
-	return inSteps(c, erasureOf, func(progress func(commands.Erasure)) (commands.Erasure, error) {
+	return runWithProgress(c, erasureOf, func(progress func(commands.Erasure)) (commands.Erasure, error) {
 		req.Progress = progress
 		result, err := s.Commands.Erase(c.ctx(), req)
 		if unread != "" && req.DryRun {

@@ -13,8 +13,8 @@ import (
 )
 
 var listEventsDoc = operation{
-	id: "listEvents", summary: "Read the log in pages, or as a whole in NDJSON, which can also follow new events", reads: true,
-	about: "An open transaction that has published holds back the end of the log. The response waits for it for 5 seconds. Then it has the events " +
+	id: "listEvents", summary: "Read the log in pages, or as a whole in NDJSON, which can also follow new events", readsMessages: true,
+	description: "An open transaction that has published holds back the end of the log. The response waits for it for 5 seconds. Then it has the events " +
 		"before the transaction, and after them the error busy, which names the session. With follow=true the response waits without a limit. " +
 		"A position or a cursor that the log has not reached is refused as position_ahead.\n\n" +
 		"In NDJSON, an empty line shows that the broker still searches. If the response ends early, its last line is {\"error\": Problem}: " +
@@ -38,7 +38,7 @@ var listEventsDoc = operation{
 		ticketParameter),
 	headers: []parameter{header[string]("Last-Event-ID", "Server-Sent Events only: continue after this position, instead of from; browsers send it")},
 	responses: []response{
-		gives[api.EventPage](http.StatusOK, "A page of events. An index finds those of a routingKey, a dedupId or a channel. Otherwise a page searches a bounded part of the log, so it may be empty. There may be more events as long as there is a nextCursor."),
+		jsonResponse[api.EventPage](http.StatusOK, "A page of events. An index finds those of a routingKey, a dedupId or a channel. Otherwise a page searches a bounded part of the log, so it may be empty. There may be more events as long as there is a nextCursor."),
 		{http.StatusOK, "If Accept asks for NDJSON: all selected events, one in each line.", nil, ndjsonType},
 		{http.StatusOK, "", nil, sseType},
 	},
@@ -122,7 +122,7 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 }
 
 // checkFollow rejects parameters that cannot be combined with follow.
-func checkFollow(q *values, filter *queries.EventsFilter) {
+func checkFollow(q *queryValues, filter *queries.EventsFilter) {
 	switch {
 	case filter.Backwards:
 		q.note("order", "must be asc with follow=true")
@@ -131,7 +131,7 @@ func checkFollow(q *values, filter *queries.EventsFilter) {
 	}
 }
 
-func backwards(q *values) bool {
+func backwards(q *queryValues) bool {
 	switch text := literal.Keyword(q.text("order"), "asc", "desc"); {
 	case !q.has("order") || text == "asc":
 		return false
@@ -150,7 +150,7 @@ func kindNames() string {
 	return strings.Join(names, ", ")
 }
 
-func kinds(q *values) (list []eventstore.Kind) {
+func kinds(q *queryValues) (list []eventstore.Kind) {
 	if !q.has("kind") {
 		return nil
 	}

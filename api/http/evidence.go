@@ -34,7 +34,7 @@ func CheckpointOf(c *eventstore.SignedCheckpoint) api.LogCheckpoint {
 
 var getProofDoc = operation{
 	id: "getProof", summary: "Get the history of a message's lineage with inclusion proofs, for leat verify --proof",
-	about: "The broker seals the log if necessary. Events of channels that the caller may not read are left out, " +
+	description: "The broker seals the log if necessary. Events of channels that the caller may not read are left out, " +
 		"and the routing keys of other messages are withheld.",
 	query:     []parameter{sinceParameter},
 	responses: ok[api.Proof]("The proof."),

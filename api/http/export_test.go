@@ -10,7 +10,7 @@ import (
 )
 
 // MostLabels is how many queues have metrics of their own.
-const MostLabels = mostLabels
+const MostLabels = maxLabels
 
 // GinRoutes returns the routes that gin really has.
 func GinRoutes() gin.RoutesInfo { return (&server{}).engine().Routes() }

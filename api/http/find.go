@@ -11,10 +11,10 @@ import (
 
 var findDoc = operation{
 	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", safe: true,
-	about:  "A search by routingKey or dedupId uses an index, and covers the whole log. Any other scans the log from its end, where a million messages take some seconds.",
-	bodies: takes[api.FindRequest](),
+	description: "A search by routingKey or dedupId uses an index, and covers the whole log. Any other scans the log from its end, where a million messages take some seconds.",
+	bodies:      jsonBody[api.FindRequest](),
 	responses: []response{
-		gives[api.Found](http.StatusOK, "The messages, with their present state."),
+		jsonResponse[api.Found](http.StatusOK, "The messages, with their present state."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line for each part of the log, with the messages that were found there. The last line says how the search ended, and has no messages.", nil, ndjsonType},
 	},
 }
@@ -38,7 +38,7 @@ func (s *server) find(c *call) error {
 		names []string
 		err   error
 	)
-	if filter.Channels, names, err = s.permitted(c, access.Read, wire.Channels); err != nil {
+	if filter.Channels, names, err = s.permittedChannels(c, access.Read, wire.Channels); err != nil {
 		return err
 	}
 	if filter.Channels != nil && len(filter.Channels) == 0 {
@@ -52,18 +52,18 @@ func (s *server) find(c *call) error {
 	}
 	ctx, release := s.streamingContext(c, func() {})
 	defer release()
-	return inSteps(c, foundOf, func(progress func(queries.Found)) (queries.Found, error) {
+	return runWithProgress(c, foundOf, func(progress func(queries.Found)) (queries.Found, error) {
 		found, err := s.Queries.Find(ctx, filter, progress)
 		if progress != nil {
 			found.Messages = nil // the matches were already streamed in the NDJSON progress lines
 		}
-		return found, endOf(ctx, err)
+		return found, endCause(ctx, err)
 	})
 }
 
-// permitted returns the ids and names of the channels that match a pattern and on which the caller has one of the
+// permittedChannels returns the ids and names of the channels that match a pattern and on which the caller has one of the
 // rights. A name repeats if its channel was recreated. To signal "all channels", it returns nil ids and one empty name.
-func (s *server) permitted(c *call, need access.Right, text string) (ids []eventstore.ChannelID, names []string, err error) {
+func (s *server) permittedChannels(c *call, need access.Right, text string) (ids []eventstore.ChannelID, names []string, err error) {
 	if text == "" && s.Access.Check(c.identity, need, "") == nil {
 		return nil, []string{""}, nil
 	}

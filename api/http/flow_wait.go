@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	mostUnfinished = 100
-	// flowRest is the minimum ratio of the pause between checks to the duration of a check, so that waiting for a large
+	maxUnfinished = 100
+	// flowPauseRatio is the minimum ratio of the pause between checks to the duration of a check, so that waiting for a large
 	// flow does not monopolize a database connection.
-	flowRest = 2
+	flowPauseRatio = 2
 )
 
 // awaitFlow waits until the descendants of a message are finished or one has failed, and fills in the result.
@@ -38,7 +38,7 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 			return nil
 		}
 		pause = backoff.Next(pause)
-		if !supervise.Sleep(ctx, min(max(pause, flowRest*time.Since(began)), time.Until(deadline))) {
+		if !supervise.Sleep(ctx, min(max(pause, flowPauseRatio*time.Since(began)), time.Until(deadline))) {
 			return context.Cause(ctx)
 		}
 	}
@@ -66,7 +66,7 @@ func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flo
 			case step.Status != status:
 			case !s.may(c, access.Read, step.Channel):
 				hidden[status] = true
-			case len(flow.Unfinished) < mostUnfinished:
+			case len(flow.Unfinished) < maxUnfinished:
 				flow.Unfinished = append(flow.Unfinished, flowStepOf(step))
 			}
 		}
@@ -134,7 +134,7 @@ func stepSummary(step api.FlowStep) string {
 }
 
 // flowWait returns the parameter wait, or 0.
-func (s *server) flowWait(q *values) time.Duration {
+func (s *server) flowWait(q *queryValues) time.Duration {
 	wait := q.duration("wait")
 	if wait > maxPointWait {
 		q.note("wait", "must be at most %v: repeat the request while the outcome is pending", maxPointWait)

@@ -22,15 +22,15 @@ import (
 
 // Limits on collecting gauges, so that scrapes do not slow down the database.
 const (
-	gaugesKept   = 5 * time.Second // how long a reading is cached
-	gaugesShare  = 20              // spend at most 1/20 of the time on collecting
-	gaugesWithin = 5 * time.Second // timeout of one reading
-	mostLabels   = 500             // how many queues, streams, points, relays, mirrors and schedules have gauges of their own
+	gaugesTTL     = 5 * time.Second // how long a reading is cached
+	gaugesShare   = 20              // spend at most 1/20 of the time on collecting
+	gaugesTimeout = 5 * time.Second // timeout of one reading
+	maxLabels     = 500             // how many queues, streams, points, relays, mirrors and schedules have gauges of their own
 )
 
-// others is the label of all queues, streams, points, relays, mirrors or schedules beyond mostLabels. No channel can have
+// overflowLabel is the label of all queues, streams, points, relays, mirrors or schedules beyond maxLabels. No channel can have
 // this name.
-const others = "(others)"
+const overflowLabel = "(others)"
 
 // gauge is a metric that is read from the database. If value is NaN, there is no sample.
 type gauge[T any] struct {
@@ -196,11 +196,11 @@ func (g *gauges) Collect(to chan<- prometheus.Metric) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if began := time.Now(); !began.Before(g.next) {
-		ctx, cancel := context.WithTimeout(context.Background(), gaugesWithin)
+		ctx, cancel := context.WithTimeout(context.Background(), gaugesTimeout)
 		defer cancel()
 		g.last = g.read(ctx)
 		ended := time.Now()
-		g.next = ended.Add(max(gaugesKept, gaugesShare*ended.Sub(began)))
+		g.next = ended.Add(max(gaugesTTL, gaugesShare*ended.Sub(began)))
 	}
 	for _, metric := range g.last {
 		to <- metric
@@ -209,7 +209,7 @@ func (g *gauges) Collect(to chan<- prometheus.Metric) {
 
 // readGauges reads the state of the database. It leaves out what it cannot read now.
 func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
-	r := &reading{logger: s.Logger}
+	r := &gaugeSamples{logger: s.Logger}
 	var now time.Time
 	var archives []queries.Archive
 	read(r, databaseGauges, nil, func() ([]database, error) {
@@ -234,7 +234,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	read(r, archiveGauges, nil, func() ([]queries.Archive, error) { return archives, nil }, func(*queries.Archive) []string { return nil })
 	page, err := s.Queries.Channels(ctx, queries.ChannelsFilter{})
 	channels := page.Channels
-	s.measured.vhosts.Store(new(vhostsOf(channels)))
+	s.metrics.vhosts.Store(new(vhostsOf(channels)))
 	of := func(kind string) func() ([]queries.ChannelStatus, error) {
 		return func() ([]queries.ChannelStatus, error) {
 			return slices.DeleteFunc(slices.Clone(channels), func(c queries.ChannelStatus) bool { return c.Kind != kind }), err
@@ -250,7 +250,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 		totals, err := s.Queries.Totals(ctx, "")
 		if r.succeeded(err) {
 			s.addStreamDeliveries(channels, totals)
-			r.metrics = append(r.metrics, s.measured.counters.metrics(channels, totals)...)
+			r.metrics = append(r.metrics, s.metrics.counters.metrics(channels, totals)...)
 		}
 	}
 	read(r, pointGauges(now), []string{"stream", "point"}, func() ([]eventstore.Point, error) { return s.Queries.AllPoints(ctx) },
@@ -275,15 +275,15 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	return r.metrics
 }
 
-// reading holds the samples of one collection from the database.
-type reading struct {
+// gaugeSamples holds the samples of one collection from the database.
+type gaugeSamples struct {
 	logger  *slog.Logger
 	metrics []prometheus.Metric
 }
 
 // succeeded reports whether a query's error is nil. It logs any error except the expected one during a rebuild of the
 // views.
-func (r *reading) succeeded(err error) bool {
+func (r *gaugeSamples) succeeded(err error) bool {
 	if err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
 		r.logger.Warn("read metrics from the database", "error", err)
 	}
@@ -291,8 +291,8 @@ func (r *reading) succeeded(err error) bool {
 }
 
 // read loads a list of items, such as queues, and adds a sample of each gauge for each item to r. Items beyond the
-// cardinality limit (mostLabels) share one series: the maximum for ages and ratios, the sum otherwise.
-func read[T any](r *reading, gauges []gauge[T], labels []string, items func() ([]T, error), label func(*T) []string) {
+// cardinality limit (maxLabels) share one series: the maximum for ages and ratios, the sum otherwise.
+func read[T any](r *gaugeSamples, gauges []gauge[T], labels []string, items func() ([]T, error), label func(*T) []string) {
 	list, err := items()
 	if !r.succeeded(err) {
 		return
@@ -304,15 +304,15 @@ func read[T any](r *reading, gauges []gauge[T], labels []string, items func() ([
 				r.metrics = append(r.metrics, prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...))
 			}
 		}
-		for i := range list[:min(len(list), mostLabels)] {
+		for i := range list[:min(len(list), maxLabels)] {
 			add(g.value(&list[i]), label(&list[i])...)
 		}
-		if len(list) <= mostLabels {
+		if len(list) <= maxLabels {
 			continue
 		}
 		rest := 0.0
-		for i := range list[mostLabels:] {
-			switch value := g.value(&list[mostLabels+i]); {
+		for i := range list[maxLabels:] {
+			switch value := g.value(&list[maxLabels+i]); {
 			case math.IsNaN(value):
 			case strings.HasSuffix(g.name, "_seconds"), strings.HasSuffix(g.name, "_ratio"):
 				rest = max(rest, value)
@@ -320,6 +320,6 @@ func read[T any](r *reading, gauges []gauge[T], labels []string, items func() ([
 				rest += value
 			}
 		}
-		add(rest, slices.Repeat([]string{others}, len(labels))...)
+		add(rest, slices.Repeat([]string{overflowLabel}, len(labels))...)
 	}
 }

@@ -25,8 +25,8 @@ var readyDoc = operation{
 		query[bool]("views", "require the queue views; with false, the broker stays ready during a rebuild, when it can still publish and stream; default true"),
 	},
 	responses: []response{
-		gives[api.Readiness](http.StatusOK, "The broker can serve."),
-		gives[api.Readiness](http.StatusServiceUnavailable, "The broker cannot serve now; the checks say why."),
+		jsonResponse[api.Readiness](http.StatusOK, "The broker can serve."),
+		jsonResponse[api.Readiness](http.StatusServiceUnavailable, "The broker cannot serve now; the checks say why."),
 	},
 }
 

@@ -82,7 +82,7 @@ func (s *server) getLineage(c *call) error {
 	lineage := lineageOf(&family)
 	for _, step := range family.PointFailures {
 		shown := func(m queries.Member) bool { return m.ID == step.ID }
-		if len(lineage.PointFailures) < mostUnfinished && slices.ContainsFunc(family.Members, shown) {
+		if len(lineage.PointFailures) < maxUnfinished && slices.ContainsFunc(family.Members, shown) {
 			lineage.PointFailures = append(lineage.PointFailures, flowStepOf(step))
 		}
 	}

@@ -13,10 +13,10 @@ import (
 
 var declareLinkDoc = operation{
 	id: "declareLink", summary: "Declare a link (idempotent)",
-	bodies: takes[api.LinkSpec](),
+	bodies: jsonBody[api.LinkSpec](),
 	responses: []response{
-		gives[api.Link](http.StatusCreated, "The link did not exist before."),
-		gives[api.Link](http.StatusOK, "The link exists with these settings."),
+		jsonResponse[api.Link](http.StatusCreated, "The link did not exist before."),
+		jsonResponse[api.Link](http.StatusOK, "The link exists with these settings."),
 	},
 }
 
@@ -48,7 +48,7 @@ func notNull(raw []byte) []byte {
 }
 
 var listLinksDoc = operation{
-	id: "listLinks", shared: true, summary: "List links in the order of their ids",
+	id: "listLinks", cacheable: true, summary: "List links in the order of their ids",
 	query: paging(
 		query[string]("source", "only links that lead from this channel"),
 		query[string]("target", "only links that lead to this channel")),
@@ -89,7 +89,7 @@ func (s *server) getLink(c *call) error {
 
 var alterLinkDoc = operation{
 	id: "alterLink", summary: "Enable or disable a link, or change the routing key of its copies",
-	bodies:    takes[api.LinkPatch](),
+	bodies:    jsonBody[api.LinkPatch](),
 	responses: ok[api.Link]("The link as it is now."),
 }
 

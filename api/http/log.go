@@ -9,7 +9,7 @@ import (
 )
 
 var getLogDoc = operation{
-	id: "getLog", shared: true, summary: "List the partitions of the log, and what keeps each from being dropped",
+	id: "getLog", cacheable: true, summary: "List the partitions of the log, and what keeps each from being dropped",
 	responses: ok[api.Log]("The log. Partitions before begin are compacted: they hold only the events of needed messages."),
 }
 
@@ -29,8 +29,8 @@ func (s *server) getLog(c *call) error {
 
 var sealDoc = operation{
 	id: "sealLog", summary: "Seal the log up to its settled position, now",
-	about:  "A seal is a log.sealed event. It has a digest of all events since the seal before, and of the digest of that seal.",
-	bodies: mayTake[struct{}](),
+	description: "A seal is a log.sealed event. It has a digest of all events since the seal before, and of the digest of that seal.",
+	bodies:      optionalJSONBody[struct{}](),
 	responses: ok[api.SealResult](
 		"The last seal. It is an older one if there are no new events, or if another broker is sealing the log."),
 }
@@ -52,9 +52,9 @@ func (s *server) seal(c *call) error {
 
 var verifyLogDoc = operation{
 	id: "verifyLog", summary: "Compare the log with its seals, in pages", safe: true,
-	about: "Each page checks that every seal continues the seal before, and that the events are those that were sealed. " +
+	description: "Each page checks that every seal continues the seal before, and that the events are those that were sealed. " +
 		"Follow nextCursor to the end of the chain.",
-	bodies: mayTake[struct{}](),
+	bodies: optionalJSONBody[struct{}](),
 	query: []parameter{
 		query[string]("cursor", "nextCursor of the page before; default: the beginning of the log"),
 		query[string]("expect", "a digest that a seal of the chain must have; met says whether this page has it"),
@@ -134,9 +134,9 @@ func (s *server) logTransactions(c *call) error {
 
 var noteArchiveDoc = operation{
 	id: "noteArchive", summary: "Record that an archive has a range of the log; leat archive does this",
-	about:     "This appends a log.archived event, and is idempotent.",
-	bodies:    takes[api.ArchivedRange](),
-	responses: ok[api.ArchiveResult]("The log has the event."),
+	description: "This appends a log.archived event, and is idempotent.",
+	bodies:      jsonBody[api.ArchivedRange](),
+	responses:   ok[api.ArchiveResult]("The log has the event."),
 }
 
 func (s *server) noteArchive(c *call) error {

@@ -10,7 +10,7 @@ import (
 )
 
 var getLogIdentityDoc = operation{
-	id: "getLogIdentity", shared: true, summary: "Get the ID and the name of the log, and whether the database is a copy",
+	id: "getLogIdentity", cacheable: true, summary: "Get the ID and the name of the log, and whether the database is a copy",
 	responses: ok[api.LogIdentity]("The identity of the log."),
 }
 
@@ -24,7 +24,7 @@ func (s *server) getLogIdentity(c *call) error {
 
 var nameLogDoc = operation{
 	id: "nameLog", summary: "Give the log a name, such as production",
-	bodies:    takes[api.LogName](),
+	bodies:    jsonBody[api.LogName](),
 	responses: ok[api.LogIdentity]("The identity of the log."),
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 var peekDoc = operation{
-	id: "peekMessages", summary: "List the messages of a queue by message id, without consuming them", about: asOfAbout, reads: true,
+	id: "peekMessages", summary: "List the messages of a queue by message id, without consuming them", description: asOfAbout, readsMessages: true,
 	query: paging(
 		asOfParameter(),
 		query[string]("state", "only messages in this state: ready, delayed, inFlight or dead; default: all"),
@@ -47,8 +47,8 @@ func (s *server) peek(c *call) error {
 
 var alterMessageDoc = operation{
 	id: "alterMessage", summary: "Reschedule a ready or delayed message, or change its priority",
-	about:  "A message of a FIFO queue keeps its place: until it is due, the rest of its routing key waits behind it.",
-	bodies: takes[api.MessagePatch](), responses: ok[api.WaitingMessage]("The message as it waits now."),
+	description: "A message of a FIFO queue keeps its place: until it is due, the rest of its routing key waits behind it.",
+	bodies:      jsonBody[api.MessagePatch](), responses: ok[api.WaitingMessage]("The message as it waits now."),
 }
 
 func (s *server) alterMessage(c *call) error {
@@ -91,7 +91,7 @@ func (s *server) cancelMessage(c *call) error {
 
 var cancelDoc = operation{
 	id: "cancel", summary: "Cancel the ready and delayed messages of a routing key; messages in flight and dead letters stay",
-	bodies: takes[api.CancelRequest](), responses: ok[api.CancelResult]("The number of cancelled messages."),
+	bodies: jsonBody[api.CancelRequest](), responses: ok[api.CancelResult]("The number of cancelled messages."),
 }
 
 func (s *server) cancel(c *call) error {
@@ -124,7 +124,7 @@ func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) 
 }
 
 var getMessageDoc = operation{
-	id: "getMessage", summary: "Get a message and its state, even after it has left its queue", about: asOfAbout,
+	id: "getMessage", summary: "Get a message and its state, even after it has left its queue", description: asOfAbout,
 	query:     []parameter{asOfParameter(), payloadParameter},
 	responses: ok[api.StoredMessage]("The message."),
 }
@@ -208,7 +208,7 @@ var (
 )
 
 // payload returns how many bytes of each payload the response has.
-func (v *values) payload() int {
+func (v *queryValues) payload() int {
 	switch most := int(v.upTo("payloadLimit", queries.WholePayload)); {
 	case !v.flag("payload", true):
 		return 0

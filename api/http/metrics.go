@@ -27,7 +27,7 @@ type metrics struct {
 }
 
 // Metrics returns the handler of GET /metrics alone. It asks for no credentials.
-func (h *Handler) Metrics() http.Handler { return h.server.measured.handler }
+func (h *Handler) Metrics() http.Handler { return h.server.metrics.handler }
 
 func (s *server) newMetrics() *metrics {
 	requests := prometheus.NewHistogramVec(prometheus.HistogramOpts{
@@ -42,7 +42,7 @@ func (s *server) newMetrics() *metrics {
 }
 
 func (s *server) getMetrics(c *call) error {
-	handler := s.measured.handler
+	handler := s.metrics.handler
 	if !s.Access.SeesAllMetrics(c.identity) {
 		handler = promhttp.HandlerFor(prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
 			families, err := s.Metrics.Gather()

@@ -81,7 +81,7 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 	}
 	info := infoOf(r)
 	if !w.hijacked && info.end == "" {
-		s.measured.observeRequest(info, w.status, time.Since(started))
+		s.metrics.observeRequest(info, w.status, time.Since(started))
 	}
 	if w.hijacked || !s.Logger.Enabled(r.Context(), levelOf(r)) { // WebSockets are logged when they close; see logLater
 		return
@@ -93,23 +93,23 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 	s.entryOf(r, started).log(w.status, w.bytes, more...)
 }
 
-// entry is a pending access log line. Its log method adds the attributes that are known only when the request ends, and
+// accessLogEntry is a pending access log line. Its log method adds the attributes that are known only when the request ends, and
 // writes it.
-type entry struct {
+type accessLogEntry struct {
 	logger  *slog.Logger
 	level   slog.Level
 	started time.Time
 	attrs   []slog.Attr
 }
 
-func (s *server) entryOf(r *http.Request, started time.Time) entry {
-	return entry{s.Logger, levelOf(r), started, append([]slog.Attr{
+func (s *server) entryOf(r *http.Request, started time.Time) accessLogEntry {
+	return accessLogEntry{s.Logger, levelOf(r), started, append([]slog.Attr{
 		slog.String("request", requestID(r)), slog.String("path", r.URL.EscapedPath()),
-	}, whoOf(r)...)}
+	}, callerAttrs(r)...)}
 }
 
-// whoOf returns the attributes that describe the caller in the log.
-func whoOf(r *http.Request) []slog.Attr {
+// callerAttrs returns the attributes that describe the caller in the log.
+func callerAttrs(r *http.Request) []slog.Attr {
 	attrs := []slog.Attr{
 		slog.String("method", r.Method), slog.String("client", r.Header.Get("Leat-Client")), slog.String("remote", r.RemoteAddr),
 	}
@@ -119,7 +119,7 @@ func whoOf(r *http.Request) []slog.Attr {
 	return attrs
 }
 
-func (e entry) log(status int, bytes int64, more ...slog.Attr) {
+func (e accessLogEntry) log(status int, bytes int64, more ...slog.Attr) {
 	attrs := slices.Concat(e.attrs, []slog.Attr{
 		slog.Int("status", status), slog.Int64("bytes", bytes), slog.Duration("took", time.Since(e.started)),
 	}, more)

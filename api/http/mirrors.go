@@ -9,7 +9,7 @@ import (
 )
 
 var listMirrorsDoc = operation{
-	id: "listMirrors", shared: true, summary: "List mirrors by name, with their lag",
+	id: "listMirrors", cacheable: true, summary: "List mirrors by name, with their lag",
 	responses: ok[api.MirrorList]("All mirrors."),
 }
 
@@ -27,10 +27,10 @@ func (s *server) listMirrors(c *call) error {
 
 var declareMirrorDoc = operation{
 	id: "declareMirror", summary: "Create or update a mirror",
-	bodies: takes[api.MirrorSpec](),
+	bodies: jsonBody[api.MirrorSpec](),
 	responses: []response{
-		gives[api.Mirror](http.StatusCreated, "The mirror did not exist before."),
-		gives[api.Mirror](http.StatusOK, "The mirror has these settings now, and keeps its offset."),
+		jsonResponse[api.Mirror](http.StatusCreated, "The mirror did not exist before."),
+		jsonResponse[api.Mirror](http.StatusOK, "The mirror has these settings now, and keeps its offset."),
 	},
 }
 
@@ -62,7 +62,7 @@ var getMirrorDoc = operation{
 func (s *server) getMirror(c *call) error { return s.respondWithMirror(c, http.StatusOK) }
 
 func (s *server) respondWithMirror(c *call, status int) error {
-	c.wrote = true
+	c.mayHaveCommitted = true
 	mirror, err := s.Queries.Mirror(c.ctx(), c.name())
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func (s *server) deleteMirror(c *call) error {
 
 var skipMirrorDoc = operation{
 	id: "skipMirror", summary: "Skip the next message if the target rejects it",
-	bodies:    takes[api.MirrorSkip](),
+	bodies:    jsonBody[api.MirrorSkip](),
 	responses: ok[api.Mirror]("The mirror as it is now."),
 }
 

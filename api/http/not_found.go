@@ -30,8 +30,8 @@ func (s *server) noMethod(c *call) error {
 	return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s. Use %.300s.", path, c.w.Header().Get("Allow"), method, suggestedRoute)
 }
 
-// nouns are the leading path segments that callers easily confuse.
-var nouns = []string{"channels", "queues", "streams"}
+// confusableSegments are the leading path segments that callers easily confuse.
+var confusableSegments = []string{"channels", "queues", "streams"}
 
 // suggestedRoute returns the route that the caller probably meant. The path may have the wrong collection name, no /v1, or a
 // trailing slash. A route with the same method is preferred.
@@ -44,8 +44,8 @@ func (s *server) suggestedRoute(method, path string) (found string) {
 		return ""
 	}
 	tries := []string{words[1]}
-	if plural := strings.TrimSuffix(words[1], "s") + "s"; slices.Contains(nouns, plural) {
-		tries = nouns
+	if plural := strings.TrimSuffix(words[1], "s") + "s"; slices.Contains(confusableSegments, plural) {
+		tries = confusableSegments
 	}
 	for _, noun := range tries {
 		words[1] = noun

@@ -79,7 +79,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 		Method:      r.method,
 		Path:        r.path,
 		Summary:     r.op.summary,
-		Description: r.op.about,
+		Description: r.op.description,
 		Deprecated:  r.op.deprecated,
 		Tags:        []string{tagOf(r.path)},
 		Parameters:  r.parameters(registry),
@@ -137,7 +137,7 @@ func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
 	for _, p := range r.op.query {
 		list = append(list, p.document(registry, "query"))
 	}
-	if r.op.shared {
+	if r.op.cacheable {
 		list = append(list, parameter{"Cache-Control", reflect.TypeFor[string](), "max-age=5 accepts a response that the broker cached in the last 5 seconds; max-stale=60 accepts a costly one that is up to a minute older; the header Age tells its age"}.
 			document(registry, "header"))
 	}

@@ -15,9 +15,9 @@ import (
 const overviewRows = 10
 
 var getOverviewDoc = operation{
-	id: "getOverview", shared: true, summary: "Get what is stuck: firing alerts, the longest backlogs and consumer lag",
-	about:     "A user who may not read all channels gets only what concerns their own.",
-	responses: ok[api.Overview]("The overview."),
+	id: "getOverview", cacheable: true, summary: "Get what is stuck: firing alerts, the longest backlogs and consumer lag",
+	description: "A user who may not read all channels gets only what concerns their own.",
+	responses:   ok[api.Overview]("The overview."),
 }
 
 func (s *server) getOverview(c *call) error {

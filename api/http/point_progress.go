@@ -84,14 +84,14 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 		if err != nil || patch.Paused == nil {
 			return err
 		}
-		c.wrote = true
+		c.mayHaveCommitted = true
 	}
 	return s.Points.Pause(c.ctx(), c.actor, c.name(), c.param("point"), *patch.Paused)
 }
 
 var failPointDoc = operation{
 	id: "failPoint", summary: "Count a failed attempt at the next message of a point, and apply its failure policy",
-	bodies: takes[api.PointFailure](), responses: ok[api.PointOutcome]("What became of the message."),
+	bodies: jsonBody[api.PointFailure](), responses: ok[api.PointOutcome]("What became of the message."),
 }
 
 func (s *server) failPoint(c *call) error {
@@ -115,7 +115,7 @@ func (s *server) failPoint(c *call) error {
 
 var skipPointDoc = operation{
 	id: "skipPoint", summary: "Skip the next message of a point, and resume the point if it has stopped at that message",
-	bodies: takes[api.PointSkip](), responses: ok[api.Point]("The point as it is now."),
+	bodies: jsonBody[api.PointSkip](), responses: ok[api.Point]("The point as it is now."),
 }
 
 func (s *server) skipPoint(c *call) error {

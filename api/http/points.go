@@ -9,7 +9,7 @@ import (
 )
 
 var listPointsDoc = operation{
-	id: "listPoints", shared: true, summary: "List the replication points of a stream by name, with lag and readers",
+	id: "listPoints", cacheable: true, summary: "List the replication points of a stream by name, with lag and readers",
 	responses: ok[api.PointPage]("All points of the stream."),
 }
 
@@ -27,10 +27,10 @@ func (s *server) listPoints(c *call) error {
 
 var declarePointDoc = operation{
 	id: "declarePoint", summary: "Create a replication point; an existing point does not move",
-	bodies: mayTake[api.PointSpec](),
+	bodies: optionalJSONBody[api.PointSpec](),
 	responses: []response{
-		gives[api.Point](http.StatusCreated, "The point did not exist before."),
-		gives[api.Point](http.StatusOK, "The point exists already. It may be at another offset."),
+		jsonResponse[api.Point](http.StatusCreated, "The point did not exist before."),
+		jsonResponse[api.Point](http.StatusOK, "The point exists already. It may be at another offset."),
 	},
 }
 
@@ -68,7 +68,7 @@ func (s *server) getPoint(c *call) error {
 
 var alterPointDoc = operation{
 	id: "alterPoint", summary: "Pause or resume a replication point, or change its filter or failure policy",
-	bodies:    takes[api.PointPatch](),
+	bodies:    jsonBody[api.PointPatch](),
 	responses: ok[api.Point]("The point as it is now."),
 }
 
@@ -99,7 +99,7 @@ func (s *server) deletePoint(c *call) error {
 var commitPointDoc = operation{
 	id:        "commitPoint",
 	summary:   "Commit an offset: all messages up to it are processed, in all partitions or in the partition of a lease",
-	bodies:    takes[api.PointCommit](),
+	bodies:    jsonBody[api.PointCommit](),
 	responses: ok[api.Point]("The point as it is now."),
 }
 
@@ -121,7 +121,7 @@ func (s *server) commitPoint(c *call) error {
 var resetPointDoc = operation{
 	id:        "resetPoint",
 	summary:   "Reset a replication point to any offset; its consumers are disconnected and resume there",
-	bodies:    takes[api.PointStart](),
+	bodies:    jsonBody[api.PointStart](),
 	responses: ok[api.Point]("The point as it is now."),
 }
 
@@ -145,9 +145,9 @@ func (s *server) resetPoint(c *call) error {
 
 var alignPointDoc = operation{
 	id: "alignPoint", summary: "Compare a point with the offsets that its read model has stored, and reset it if messages are missing",
-	about: "The projectors of the clients call this every few seconds, before the first batch of each connection or lease, and when " +
+	description: "The projectors of the clients call this every few seconds, before the first batch of each connection or lease, and when " +
 		"the stored offsets are not those that they wrote last.",
-	bodies: takes[domain.AlignRequest](), responses: ok[domain.Alignment]("How the projector continues."),
+	bodies: jsonBody[domain.AlignRequest](), responses: ok[domain.Alignment]("How the projector continues."),
 }
 
 func (s *server) alignPoint(c *call) error {
@@ -167,7 +167,7 @@ func (s *server) alignPoint(c *call) error {
 
 // respondWithPoint responds with the current state of the point in the path.
 func (s *server) respondWithPoint(c *call, status int) error {
-	c.wrote = true
+	c.mayHaveCommitted = true
 	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))
 	if err != nil {
 		return err

@@ -12,7 +12,7 @@ import (
 
 var pollDoc = operation{
 	id: "poll", summary: "Poll a queue and lease its messages, with optional long polling", hot: true,
-	bodies:    mayTake[api.PollRequest](),
+	bodies:    optionalJSONBody[api.PollRequest](),
 	responses: ok[api.PollResult]("The messages. The list is empty if no message came in time."),
 }
 
@@ -46,7 +46,7 @@ func (s *server) poll(c *call) error {
 	}
 	deliveries, err := s.ackAndPoll(ctx, c, body.Ack, request)
 	if err != nil {
-		return endOf(ctx, err)
+		return endCause(ctx, err)
 	}
 	err = context.Cause(ctx)
 	if err == nil {

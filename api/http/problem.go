@@ -38,11 +38,11 @@ func (s *server) refuse(c *call, err error) {
 // problem logs an error, and returns the problem for the client. It also returns how long the client
 // should wait before it tries again.
 func (s *server) problem(c *call, err error) (*api.Problem, time.Duration) {
-	p, retryAfter := s.refusals.Problem(err, c.r.URL.EscapedPath(), requestID(c.r), whoOf(c.r)...)
+	p, retryAfter := s.refusals.Problem(err, c.r.URL.EscapedPath(), requestID(c.r), callerAttrs(c.r)...)
 	switch {
 	case c.r.Method == http.MethodGet, c.r.Method == http.MethodHead, c.op.safe, c.actor == "": // nothing was written: a read, or no handler has run
 		p.Uncertain = false
-	case p.Code == eventstore.Internal, c.wrote && p.Status >= http.StatusInternalServerError:
+	case p.Code == eventstore.Internal, c.mayHaveCommitted && p.Status >= http.StatusInternalServerError:
 		p.Uncertain = true
 	}
 	p.Acked = c.acked
@@ -52,5 +52,5 @@ func (s *server) problem(c *call, err error) (*api.Problem, time.Duration) {
 
 // refusedItems logs the bad items of a request that succeeded otherwise.
 func (s *server) refusedItems(c *call, n int, code eventstore.Code, detail string) {
-	s.refusals.Items(n, code, detail, c.r.URL.EscapedPath(), requestID(c.r), whoOf(c.r)...)
+	s.refusals.Items(n, code, detail, c.r.URL.EscapedPath(), requestID(c.r), callerAttrs(c.r)...)
 }

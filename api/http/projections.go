@@ -10,7 +10,7 @@ import (
 )
 
 var listProjectionsDoc = operation{
-	id: "listProjections", shared: true, summary: "List the projections, with their lag",
+	id: "listProjections", cacheable: true, summary: "List the projections, with their lag",
 	responses: ok[api.ProjectionList]("The projections."),
 }
 
@@ -43,7 +43,7 @@ func projectionOf(p *queries.Projection) api.Projection {
 }
 
 func turnDoc(id, summary string) operation {
-	return operation{id: id, summary: summary, bodies: mayTake[struct{}](), responses: ok[api.ProjectionResult]("The response says whether anything changed.")}
+	return operation{id: id, summary: summary, bodies: optionalJSONBody[struct{}](), responses: ok[api.ProjectionResult]("The response says whether anything changed.")}
 }
 
 var (
@@ -55,8 +55,8 @@ var (
 
 var rebuildProjectionDoc = operation{
 	id: "rebuildProjection", summary: "Rebuild a projection from the log, while queries read the old one",
-	about:  "If old partitions have left the log, the new projection would lack their events. So the broker refuses the rebuild as events_gone.",
-	bodies: mayTake[struct{}](),
+	description: "If old partitions have left the log, the new projection would lack their events. So the broker refuses the rebuild as events_gone.",
+	bodies:      optionalJSONBody[struct{}](),
 	query: []parameter{
 		query[bool]("force", "rebuild the projection even if the log has lost its beginning, and lose what the old projection has of these events; default false"),
 	},
@@ -68,13 +68,13 @@ func (s *server) rebuildProjection(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	return s.turn(func(a *async.Service, ctx context.Context, name, actor string) (bool, error) {
+	return s.projectionHandler(func(a *async.Service, ctx context.Context, name, actor string) (bool, error) {
 		return a.Rebuild(ctx, name, actor, force)
 	})(c)
 }
 
-// turn wraps a function that changes a projection's state in an HTTP handler.
-func (s *server) turn(do func(*async.Service, context.Context, string, string) (bool, error)) func(*call) error {
+// projectionHandler wraps a function that changes a projection's state in an HTTP handler.
+func (s *server) projectionHandler(do func(*async.Service, context.Context, string, string) (bool, error)) func(*call) error {
 	return func(c *call) error {
 		var none struct{}
 		if err := c.decode(&none); err != nil {

@@ -33,7 +33,7 @@ var publishDoc = operation{
 		{ndjsonType, nil, false},
 		{"*/*", nil, false},
 	},
-	responses: []response{gives[api.PublishResult](http.StatusCreated,
+	responses: []response{jsonResponse[api.PublishResult](http.StatusCreated,
 		"The messages are stored. With partial=true, the response says for each message whether it is stored, or why not. If none is, the response is a problem.")},
 }
 
@@ -122,7 +122,7 @@ func (s *server) unpack(c *call) (*publishBody, error) {
 	case ndjsonType, "application/ndjson", "application/jsonl":
 		return unpackLines(c, data)
 	case "", "text/plain":
-		if wrapped(data) {
+		if looksLikePublishRequest(data) {
 			return nil, eventstore.NewError(api.UnsupportedMediaType, "The body has messages as JSON, but no Content-Type that says so. "+
 				"Send Content-Type: application/json, or application/octet-stream to publish the body itself.")
 		}
@@ -130,9 +130,9 @@ func (s *server) unpack(c *call) (*publishBody, error) {
 	return unpackRaw(c, data, given)
 }
 
-// wrapped reports whether a body looks like a PublishRequest. Some clients, such as fetch, send JSON as text/plain.
+// looksLikePublishRequest reports whether a body looks like a PublishRequest. Some clients, such as fetch, send JSON as text/plain.
 // Without this check, the broker would store the whole request as the payload of one message.
-func wrapped(data []byte) bool {
+func looksLikePublishRequest(data []byte) bool {
 	n := 0
 	err := strict.DecodeMessages(data, new(map[string]*int64), func(*json.RawMessage) error {
 		if n++; n > strict.MaxMessages {
@@ -143,9 +143,9 @@ func wrapped(data []byte) bool {
 	return err == nil && n > 0 || n > strict.MaxMessages
 }
 
-// onlyPartial rejects every query parameter of a publish except "partial". The others apply only when the body is a raw
+// rejectRawParameters rejects every query parameter of a publish except "partial". The others apply only when the body is a raw
 // payload.
-func onlyPartial(c *call) error {
+func rejectRawParameters(c *call) error {
 	for name := range c.query.given {
 		if name != "partial" {
 			e := eventstore.NewError(eventstore.UnknownField, "is a query parameter for raw bodies only: put it into each message of the JSON")
@@ -157,7 +157,7 @@ func onlyPartial(c *call) error {
 }
 
 func unpackJSON(c *call, data []byte) (*publishBody, error) {
-	if err := onlyPartial(c); err != nil {
+	if err := rejectRawParameters(c); err != nil {
 		return nil, err
 	}
 	if len(data) == 0 {

@@ -164,7 +164,7 @@ func knownHeader(lower string) bool {
 
 // unpackLines reads NDJSON, with one message in each line. It skips blank lines.
 func unpackLines(c *call, data []byte) (*publishBody, error) {
-	if err := onlyPartial(c); err != nil {
+	if err := rejectRawParameters(c); err != nil {
 		return nil, err
 	}
 	p := &publishBody{}

@@ -13,9 +13,9 @@ import (
 	"leat/eventstore/literal"
 )
 
-// values holds a request's query parameters, already checked for unknown names and for repeats of non-list parameters.
+// queryValues holds a request's query parameters, already checked for unknown names and for repeats of non-list parameters.
 // Its methods record parse errors in the err field instead of returning them.
-type values struct {
+type queryValues struct {
 	given url.Values
 	err   error
 }
@@ -32,10 +32,10 @@ func names(known []parameter) string {
 	return "; the parameters are " + strings.Join(list, ", ")
 }
 
-func readQuery(raw string, op operation) (values, error) {
+func readQuery(raw string, op operation) (queryValues, error) {
 	given, err := url.ParseQuery(raw)
 	if err != nil {
-		return values{}, eventstore.NewError(eventstore.InvalidRequest, "The query is malformed: %v.", err)
+		return queryValues{}, eventstore.NewError(eventstore.InvalidRequest, "The query is malformed: %v.", err)
 	}
 	for name, list := range given {
 		i := slices.IndexFunc(op.query, func(p parameter) bool { return p.name == name })
@@ -45,22 +45,22 @@ func readQuery(raw string, op operation) (values, error) {
 		if i < 0 {
 			e := eventstore.NewError(eventstore.UnknownField, "is not a query parameter here%s", names(op.query))
 			e.Field = name
-			return values{}, e
+			return queryValues{}, e
 		}
 		if len(list) > 1 && op.query[i].of.Kind() != reflect.Slice {
-			return values{}, invalid(name, "is given twice")
+			return queryValues{}, invalid(name, "is given twice")
 		}
 	}
-	return values{given: given}, nil
+	return queryValues{given: given}, nil
 }
 
 // has reports whether the request has the parameter, even if it is empty.
-func (v *values) has(name string) bool { return v.given.Has(name) }
+func (v *queryValues) has(name string) bool { return v.given.Has(name) }
 
-func (v *values) text(name string) string { return v.given.Get(name) }
+func (v *queryValues) text(name string) string { return v.given.Get(name) }
 
 // filter returns the value of a filter parameter. It rejects an empty value as ambiguous.
-func (v *values) filter(name string) string {
+func (v *queryValues) filter(name string) string {
 	text := v.text(name)
 	if v.has(name) && text == "" {
 		v.note(name, "must not be empty")
@@ -70,12 +70,12 @@ func (v *values) filter(name string) string {
 
 // keyword returns a query parameter that has fixed choices, with its spelling normalized, or "" if it is absent. An
 // empty value is recorded as an error.
-func (v *values) keyword(name string, choices ...string) string {
+func (v *queryValues) keyword(name string, choices ...string) string {
 	return literal.Keyword(v.filter(name), choices...)
 }
 
 // optional returns nil if the request does not have the parameter. The empty text is a value, such as a routing key.
-func (v *values) optional(name string) *string {
+func (v *queryValues) optional(name string) *string {
 	if !v.has(name) {
 		return nil
 	}
@@ -83,12 +83,12 @@ func (v *values) optional(name string) *string {
 	return &text
 }
 
-func (v *values) note(name, format string, args ...any) {
+func (v *queryValues) note(name, format string, args ...any) {
 	v.err = errors.Join(v.err, invalid(name, format, args...))
 }
 
 // refuse records a parse error in v.err, attributing it to the named query parameter.
-func (v *values) refuse(name string, err error) {
+func (v *queryValues) refuse(name string, err error) {
 	if e, ok := errors.AsType[*eventstore.Error](err); ok {
 		named := *e
 		named.Field = name
@@ -98,7 +98,7 @@ func (v *values) refuse(name string, err error) {
 }
 
 // flag returns a boolean. A parameter without a value is true.
-func (v *values) flag(name string, otherwise bool) bool {
+func (v *queryValues) flag(name string, otherwise bool) bool {
 	if !v.has(name) {
 		return otherwise
 	}
@@ -110,7 +110,7 @@ func (v *values) flag(name string, otherwise bool) bool {
 	return on
 }
 
-func (v *values) number(name string) int64 {
+func (v *queryValues) number(name string) int64 {
 	if !v.has(name) {
 		return 0
 	}
@@ -122,7 +122,7 @@ func (v *values) number(name string) int64 {
 }
 
 // upTo returns a number from 1 to most, or 0 if the request has none.
-func (v *values) upTo(name string, most int64) int64 {
+func (v *queryValues) upTo(name string, most int64) int64 {
 	n := v.number(name)
 	if v.has(name) && (n < 1 || n > most) {
 		v.note(name, "must be from 1 to %d", most)
@@ -132,7 +132,7 @@ func (v *values) upTo(name string, most int64) int64 {
 }
 
 // duration returns a duration greater than 0, or 0 if the request has none.
-func (v *values) duration(name string) time.Duration {
+func (v *queryValues) duration(name string) time.Duration {
 	if !v.has(name) {
 		return 0
 	}
@@ -145,10 +145,10 @@ func (v *values) duration(name string) time.Duration {
 	return d
 }
 
-func (v *values) limit(most int64) int { return int(v.upTo("limit", most)) }
+func (v *queryValues) limit(most int64) int { return int(v.upTo("limit", most)) }
 
 // position returns a position greater than 0, or 0 if the request has none.
-func (v *values) position(name string) eventstore.Position {
+func (v *queryValues) position(name string) eventstore.Position {
 	if !v.has(name) {
 		return 0
 	}
@@ -160,13 +160,13 @@ func (v *values) position(name string) eventstore.Position {
 	return eventstore.Position(p)
 }
 
-func (v *values) time(name string) time.Time {
+func (v *queryValues) time(name string) time.Time {
 	if !v.has(name) {
 		return time.Time{}
 	}
 	t, err := literal.Time(v.text(name), time.UTC)
 	if err != nil {
-		v.note(name, "%v%s", err, plusAdvice(v.text(name)))
+		v.note(name, "%v%s", err, unescapedPlusHint(v.text(name)))
 	}
 	return t
 }

@@ -13,9 +13,9 @@ import (
 
 var reconcileDoc = operation{
 	id: "reconcile", summary: "Check that each message of one channel has caused exactly one message in another", safe: true,
-	about: "The user needs the right read on the channels that the request names. Other channels on the way are followed too, " +
+	description: "The user needs the right read on the channels that the request names. Other channels on the way are followed too, " +
 		"but a message that has stopped in one that the user may not read is only counted as undecided.",
-	bodies:    takes[api.ReconcileRequest](),
+	bodies:    jsonBody[api.ReconcileRequest](),
 	responses: ok[api.Reconciliation]("A page of the result."),
 }
 

@@ -9,7 +9,7 @@ import (
 )
 
 var listRelaysDoc = operation{
-	id: "listRelays", shared: true, summary: "List relays by name, with the numbers of moved and waiting rows",
+	id: "listRelays", cacheable: true, summary: "List relays by name, with the numbers of moved and waiting rows",
 	responses: ok[api.RelayList]("All relays."),
 }
 
@@ -27,10 +27,10 @@ func (s *server) listRelays(c *call) error {
 
 var declareRelayDoc = operation{
 	id: "declareRelay", summary: "Declare a relay (idempotent)",
-	bodies: takes[api.RelaySpec](),
+	bodies: jsonBody[api.RelaySpec](),
 	responses: []response{
-		gives[api.Relay](http.StatusCreated, "The relay did not exist before."),
-		gives[api.Relay](http.StatusOK, "The relay exists with these settings."),
+		jsonResponse[api.Relay](http.StatusCreated, "The relay did not exist before."),
+		jsonResponse[api.Relay](http.StatusOK, "The relay exists with these settings."),
 	},
 }
 
@@ -62,7 +62,7 @@ var getRelayDoc = operation{
 func (s *server) getRelay(c *call) error { return s.respondWithRelay(c, http.StatusOK) }
 
 func (s *server) respondWithRelay(c *call, status int) error {
-	c.wrote = true
+	c.mayHaveCommitted = true
 	relay, err := s.Queries.Relay(c.ctx(), c.name())
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func (s *server) deleteRelay(c *call) error {
 
 var skipRelayDoc = operation{
 	id: "skipRelay", summary: "Skip the next row if its channel rejects it; a relay that deletes rows also deletes this one",
-	bodies:    takes[api.RelaySkip](),
+	bodies:    jsonBody[api.RelaySkip](),
 	responses: ok[api.Relay]("The relay as it is now."),
 }
 

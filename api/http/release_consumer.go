@@ -12,14 +12,14 @@ const relieveAbout = "The consumer may be connected to any broker. The attempts 
 
 var releaseConsumerDoc = operation{
 	id: "releaseConsumer", summary: "Release all messages of a consumer, so that other consumers get them",
-	about:  relieveAbout + "The consumer gets no messages for 10 s, unless it acks one.",
-	bodies: takes[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
+	description: relieveAbout + "The consumer gets no messages for 10 s, unless it acks one.",
+	bodies:      jsonBody[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
 }
 
 var disconnectConsumerDoc = operation{
 	id: "disconnectConsumer", summary: "Disconnect a consumer, and release all its messages",
-	about:  relieveAbout + "A WebSocket ends with consumer_disconnected, after which clients do not reconnect. An AMQP consumer is cancelled.",
-	bodies: takes[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
+	description: relieveAbout + "A WebSocket ends with consumer_disconnected, after which clients do not reconnect. An AMQP consumer is cancelled.",
+	bodies:      jsonBody[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
 }
 
 func (s *server) releaseConsumer(c *call) error { return s.relieve(c, false) }

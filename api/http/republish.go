@@ -19,13 +19,13 @@ import (
 
 var republishDoc = operation{
 	id: "republish", summary: "Republish a range of a channel's past messages",
-	about: "The target gets new messages in the old order. They have the payloads, origins, headers, keys and priorities of the old ones, " +
+	description: "The target gets new messages in the old order. They have the payloads, origins, headers, keys and priorities of the old ones, " +
 		"but not their times, and they follow the links of the target. The request ends when the whole range is published. If it ends " +
 		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated. " +
 		"The user needs the rights read and recover on the source, and publish on the target if that is another channel.",
-	bodies: takes[api.RepublishRequest](),
+	bodies: jsonBody[api.RepublishRequest](),
 	responses: []response{
-		gives[api.Republish](http.StatusOK, "The finished republish."),
+		jsonResponse[api.Republish](http.StatusOK, "The finished republish."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line with the republish at its start and after each step. The last line is the response.", nil, ndjsonType},
 	},
 }
@@ -66,7 +66,7 @@ func (s *server) republish(c *call) error {
 	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again) {
 		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreview))
 	}
-	return inSteps(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
+	return runWithProgress(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
 		req.Progress = progress
 		return s.Commands.Republish(c.ctx(), req)
 	})
@@ -109,7 +109,7 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 		counting.Go(func() error { return effects.Add(c.ctx(), ids) })
 		return context.Cause(ctx)
 	}
-	return inSteps(c, func(r api.Republish) api.Republish { return r }, func(progress func(api.Republish)) (api.Republish, error) {
+	return runWithProgress(c, func(r api.Republish) api.Republish { return r }, func(progress func(api.Republish)) (api.Republish, error) {
 		if progress != nil {
 			req.Progress = func(r eventstore.Republish) { progress(republishOf(r)) }
 		}
@@ -134,9 +134,9 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 
 var resumeRepublishDoc = operation{
 	id: "resumeRepublish", summary: "Resume a republish where it stopped",
-	about: "If another client still runs the republish, that client gets republish_taken and stops. A finished republish stays as it is.",
+	description: "If another client still runs the republish, that client gets republish_taken and stops. A finished republish stays as it is.",
 	responses: []response{
-		gives[api.Republish](http.StatusOK, "The finished republish, with the results of all runs."),
+		jsonResponse[api.Republish](http.StatusOK, "The finished republish, with the results of all runs."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line with the republish after each step.", nil, ndjsonType},
 	},
 }
@@ -149,13 +149,13 @@ func (s *server) resumeRepublish(c *call) error {
 	if err != nil {
 		return err
 	}
-	return inSteps(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
+	return runWithProgress(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
 		return s.Commands.ResumeRepublish(c.ctx(), commands.ResumeRequest{ID: republish.ID, Actor: c.actor, Progress: progress})
 	})
 }
 
 var listRepublishesDoc = operation{
-	id: "listRepublishes", shared: true, summary: "List republishes, the newest first",
+	id: "listRepublishes", cacheable: true, summary: "List republishes, the newest first",
 	query:     paging(),
 	responses: ok[api.RepublishPage]("A page of republishes."),
 }

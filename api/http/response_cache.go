@@ -72,10 +72,10 @@ func (s *responseCache) keep(key string, response *cachedResponse) {
 	}
 }
 
-// share runs a handler, or serves a recent cached response for users with the same rights. Requests opt in with max-age
+// serveCached runs a handler, or serves a recent cached response for users with the same rights. Requests opt in with max-age
 // and max-stale (RFC 9111, section 5.2.1).
-func (s *server) share(c *call, run func(*call) error) error {
-	if !c.op.shared {
+func (s *server) serveCached(c *call, run func(*call) error) error {
+	if !c.op.cacheable {
 		return run(c)
 	}
 	age, stale := maxAge(c.r.Header)
@@ -88,7 +88,7 @@ func (s *server) share(c *call, run func(*call) error) error {
 		first := false
 		made, err, _ := s.shared.running.Do(key, func() (any, error) {
 			first = true
-			return s.shared.make(key, c, run)
+			return s.shared.runAndCache(key, c, run)
 		})
 		switch {
 		case err != nil && !first:
@@ -104,9 +104,9 @@ func (s *server) share(c *call, run func(*call) error) error {
 	return nil
 }
 
-// make runs a handler and caches its response. It continues if the client disconnects, because other requests may be
+// runAndCache runs a handler and caches its response. It continues if the client disconnects, because other requests may be
 // waiting for the result.
-func (s *responseCache) make(key string, c *call, run func(*call) error) (*cachedResponse, error) {
+func (s *responseCache) runAndCache(key string, c *call, run func(*call) error) (*cachedResponse, error) {
 	response := &cachedResponse{began: time.Now(), header: http.Header{}}
 	defer func(w http.ResponseWriter, r *http.Request) { c.w, c.r = w, r }(c.w, c.r)
 	c.w, c.r = response, c.r.WithContext(context.WithoutCancel(c.ctx()))

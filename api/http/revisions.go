@@ -10,7 +10,7 @@ import (
 
 var configurationHistoryDoc = operation{
 	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first",
-	about: "Only administrators see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
+	description: "Only administrators see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
 		"and sees the changes of that channel itself.",
 	query: paging(
 		query[string]("channel", "only channels of this name, with their links, relays, mirrors and schedules"),

@@ -25,20 +25,20 @@ func ginPath(path string) string {
 // operation describes a route in the OpenAPI document. The server refuses query parameters that are
 // not in the description.
 type operation struct {
-	id        string
-	summary   string
-	about     string // further text after the summary
-	hot       bool   // requests are logged at debug level
-	reads     bool   // the route returns messages without consuming them
-	safe      bool   // the request changes nothing, although its method is POST
-	shared    bool   // responses depend only on the user's rights, and may be cached (server.share)
-	socket    bool   // the route serves WebSockets, and also sends refusals over them
-	query     []parameter
-	anyQuery  bool // other query parameters are ignored, instead of refused
-	headers   []parameter
-	bodies    []body // one for each content type
-	responses []response
-	frames    []reflect.Type // WebSocket frame types to list in the OpenAPI document
+	id            string
+	summary       string
+	description   string // further text after the summary
+	hot           bool   // requests are logged at debug level
+	readsMessages bool   // the route returns messages without consuming them
+	safe          bool   // the request changes nothing, although its method is POST
+	cacheable     bool   // responses depend only on the user's rights, and may be cached (server.serveCached)
+	socket        bool   // the route serves WebSockets, and also sends refusals over them
+	query         []parameter
+	anyQuery      bool // other query parameters are ignored, instead of refused
+	headers       []parameter
+	bodies        []body // one for each content type
+	responses     []response
+	frames        []reflect.Type // WebSocket frame types to list in the OpenAPI document
 
 	deprecated bool // an alias for clients of an earlier release
 }
@@ -69,19 +69,19 @@ func query[T any](name, doc string) parameter { return parameter{name, reflect.T
 
 func header[T any](name, doc string) parameter { return parameter{name, reflect.TypeFor[T](), doc} }
 
-// takes describes a JSON request body.
-func takes[T any]() []body { return []body{{jsonType, reflect.TypeFor[T](), false}} }
+// jsonBody describes a JSON request body.
+func jsonBody[T any]() []body { return []body{{jsonType, reflect.TypeFor[T](), false}} }
 
-// mayTake describes a JSON request body that may be missing.
-func mayTake[T any]() []body { return []body{{jsonType, reflect.TypeFor[T](), true}} }
+// optionalJSONBody describes a JSON request body that may be missing.
+func optionalJSONBody[T any]() []body { return []body{{jsonType, reflect.TypeFor[T](), true}} }
 
-// gives describes a JSON response.
-func gives[T any](status int, doc string) response {
+// jsonResponse describes a JSON response.
+func jsonResponse[T any](status int, doc string) response {
 	return response{status, doc, reflect.TypeFor[T](), jsonType}
 }
 
 // ok describes a JSON response with status 200, for routes that have no other response.
-func ok[T any](doc string) []response { return []response{gives[T](http.StatusOK, doc)} }
+func ok[T any](doc string) []response { return []response{jsonResponse[T](http.StatusOK, doc)} }
 
 const (
 	jsonType   = "application/json"

@@ -126,11 +126,11 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/consumers", access.Read, s.listConsumers, listConsumersDoc},
 		{get, "/v1/failures", access.Read, s.listFailures, listFailuresDoc},
 		{get, "/v1/projections", access.Read, s.listProjections, listProjectionsDoc},
-		{post, "/v1/projections/{name}/stop", access.Operate, s.turn((*async.Service).Stop), stopProjectionDoc},
-		{post, "/v1/projections/{name}/start", access.Operate, s.turn((*async.Service).Start), startProjectionDoc},
+		{post, "/v1/projections/{name}/stop", access.Operate, s.projectionHandler((*async.Service).Stop), stopProjectionDoc},
+		{post, "/v1/projections/{name}/start", access.Operate, s.projectionHandler((*async.Service).Start), startProjectionDoc},
 		{post, "/v1/projections/{name}/rebuild", access.Operate, s.rebuildProjection, rebuildProjectionDoc},
-		{post, "/v1/projections/{name}/retry", access.Operate, s.turn((*async.Service).Retry), retryProjectionDoc},
-		{post, "/v1/projections/{name}/skip", access.Operate, s.turn((*async.Service).Skip), skipProjectionDoc},
+		{post, "/v1/projections/{name}/retry", access.Operate, s.projectionHandler((*async.Service).Retry), retryProjectionDoc},
+		{post, "/v1/projections/{name}/skip", access.Operate, s.projectionHandler((*async.Service).Skip), skipProjectionDoc},
 	}, s.ownRoutes()...))
 }
 

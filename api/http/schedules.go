@@ -13,7 +13,7 @@ import (
 )
 
 var listSchedulesDoc = operation{
-	id: "listSchedules", shared: true, summary: "List schedules by name, with their next run times",
+	id: "listSchedules", cacheable: true, summary: "List schedules by name, with their next run times",
 	responses: ok[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
 }
 
@@ -33,11 +33,11 @@ func (s *server) listSchedules(c *call) error {
 
 var declareScheduleDoc = operation{
 	id: "declareSchedule", summary: "Create or update a schedule, which publishes a recurring message",
-	about:  "Who may publish to the channel may declare schedules for it.",
-	bodies: takes[api.ScheduleSpec](),
+	description: "Who may publish to the channel may declare schedules for it.",
+	bodies:      jsonBody[api.ScheduleSpec](),
 	responses: []response{
-		gives[api.Schedule](http.StatusCreated, "The schedule did not exist before."),
-		gives[api.Schedule](http.StatusOK, "The schedule has these settings now."),
+		jsonResponse[api.Schedule](http.StatusCreated, "The schedule did not exist before."),
+		jsonResponse[api.Schedule](http.StatusOK, "The schedule has these settings now."),
 	},
 }
 
@@ -60,7 +60,7 @@ func (s *server) declareSchedule(c *call) error {
 	if err != nil {
 		return err
 	}
-	c.wrote = true
+	c.mayHaveCommitted = true
 	status := http.StatusOK
 	if created {
 		status = http.StatusCreated
@@ -103,8 +103,8 @@ func (s *server) deleteSchedule(c *call) error {
 
 var runScheduleDoc = operation{
 	id: "runSchedule", summary: "Publish the message of a schedule now; its regular times stay as they are",
-	about:     "Who may publish to the channel may run its schedules.",
-	responses: []response{gives[api.Published](http.StatusCreated, "The message is stored.")},
+	description: "Who may publish to the channel may run its schedules.",
+	responses:   []response{jsonResponse[api.Published](http.StatusCreated, "The message is stored.")},
 }
 
 func (s *server) runSchedule(c *call) error {

@@ -90,7 +90,7 @@ type server struct {
 	shared      responseCache
 	started     time.Time
 	document    func() []byte // returns the OpenAPI document
-	measured    *metrics
+	metrics     *metrics
 }
 
 // Handler serves the whole API.
@@ -150,7 +150,7 @@ func New(cfg Config) *Handler {
 	s.durable = durable.New(durable.Config{
 		Commands: cfg.Commands, Queries: cfg.Queries, Streams: cfg.Streams, Closed: cfg.Closed, LogID: cfg.LogID, Stuck: cfg.Stuck,
 	})
-	s.measured = s.newMetrics()
+	s.metrics = s.newMetrics()
 	s.document = sync.OnceValue(func() []byte { return Document(cfg.Version) })
 	return &Handler{s.middleware(s.engine()), s}
 }
@@ -206,7 +206,7 @@ func (s *server) handle(r route) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		info := infoOf(c.Request)
 		info.hot, info.method, info.route = r.op.hot, r.method, r.path
-		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, log: s.LogID, stuck: s.Stuck, account: s.Budget.Account()}
+		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, log: s.LogID, idleTimeout: s.Stuck, account: s.Budget.Account()}
 		defer call.account.Close()
 		call.expectBody()
 		call.skipDamaged()
@@ -221,7 +221,7 @@ func (s *server) handle(r route) gin.HandlerFunc {
 		}
 		err := s.admit(call, r)
 		if err == nil {
-			err = s.share(call, r.run)
+			err = s.serveCached(call, r.run)
 		}
 		if err != nil {
 			s.note(call, r, err)

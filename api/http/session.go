@@ -25,9 +25,9 @@ func (s *server) sessionOf(c *call) api.Session {
 
 var beginSessionDoc = operation{
 	id: "beginSession", summary: "Log in: the response sets a session cookie",
-	about:     "Send the name and the password, or a token, in the header Authorization. The session ends after 12 hours, or after an hour without a request. A user can have 100 sessions: then the oldest one ends.",
-	bodies:    mayTake[struct{}](),
-	responses: []response{gives[api.Session](http.StatusCreated, "The session has begun. If the broker has no users, there is no cookie.")},
+	description: "Send the name and the password, or a token, in the header Authorization. The session ends after 12 hours, or after an hour without a request. A user can have 100 sessions: then the oldest one ends.",
+	bodies:      optionalJSONBody[struct{}](),
+	responses:   []response{jsonResponse[api.Session](http.StatusCreated, "The session has begun. If the broker has no users, there is no cookie.")},
 }
 
 func (s *server) beginSession(c *call) error {
@@ -87,8 +87,8 @@ func (s *server) endSession(c *call) error {
 
 var makeTicketDoc = operation{
 	id: "makeTicket", summary: "Get a ticket, with which a browser can open one WebSocket or EventSource within 30 seconds",
-	bodies:    mayTake[struct{}](),
-	responses: []response{gives[api.Ticket](http.StatusCreated, "The ticket. It is valid once, at any broker.")},
+	bodies:    optionalJSONBody[struct{}](),
+	responses: []response{jsonResponse[api.Ticket](http.StatusCreated, "The ticket. It is valid once, at any broker.")},
 }
 
 func (s *server) makeTicket(c *call) error {

@@ -13,7 +13,7 @@ const settleResponse = "The result for all receipts. Receipts in failed changed 
 
 var ackDoc = operation{
 	id: "ack", summary: "Acknowledge messages as processed", hot: true,
-	bodies: takes[api.SettleRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.SettleRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 
 func (s *server) ack(c *call) error {
@@ -30,7 +30,7 @@ func (s *server) ack(c *call) error {
 
 var nackDoc = operation{
 	id: "nack", summary: "Negatively acknowledge messages: retry, dead-letter or discard them", hot: true,
-	bodies: takes[api.NackRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.NackRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 
 func (s *server) nack(c *call) error {
@@ -57,7 +57,7 @@ func (s *server) nack(c *call) error {
 
 var extendDoc = operation{
 	id: "extend", summary: "Extend the leases of messages", hot: true,
-	bodies: takes[api.ExtendRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.ExtendRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 
 func (s *server) extend(c *call) error {
@@ -80,7 +80,7 @@ func (s *server) extend(c *call) error {
 
 var releaseDoc = operation{
 	id: "release", summary: "Release messages without counting the attempt, at once or after a delay", hot: true,
-	bodies: takes[api.ReleaseRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.ReleaseRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 
 func (s *server) release(c *call) (err error) {
@@ -102,7 +102,7 @@ func (s *server) release(c *call) (err error) {
 
 var purgeDoc = operation{
 	id: "purge", summary: "Remove all ready and delayed messages; messages in flight and dead letters stay",
-	bodies: mayTake[struct{}](), responses: ok[api.PurgeResult]("The number of removed messages."),
+	bodies: optionalJSONBody[struct{}](), responses: ok[api.PurgeResult]("The number of removed messages."),
 }
 
 func (s *server) purge(c *call) error {

@@ -16,7 +16,7 @@ const singleSignOnPath = "/v1/session/oidc"
 
 var singleSignOnDoc = operation{
 	id: "singleSignOn", summary: "Log in with the OIDC issuer: a link for browsers",
-	about: "Without state, the response leads to the issuer. The issuer sends the browser back here, and the response has the cookie of " +
+	description: "Without state, the response leads to the issuer. The issuer sends the browser back here, and the response has the cookie of " +
 		"a session. The session ends after an hour, so that the issuer decides again.",
 	query: []parameter{
 		query[string]("next", "path of the page that the browser opens after the login; default /"),
@@ -29,8 +29,8 @@ var singleSignOnDoc = operation{
 	},
 }
 
-// loginWithin is the time allowed for logging in at the issuer.
-const loginWithin = 10 * time.Minute
+// loginTimeout is the time allowed for logging in at the issuer.
+const loginTimeout = 10 * time.Minute
 
 func (s *server) singleSignOn(c *call) error {
 	scheme := "http"
@@ -64,7 +64,7 @@ func (s *server) beginLogIn(c *call, back, next, without string) error {
 		return err
 	}
 	kept := url.Values{"nonce": {try.Nonce}, "verifier": {try.Verifier}, "next": {next}, "without": {without}}
-	http.SetCookie(c.w, logInCookie(c.r, try.State, kept.Encode(), int(loginWithin/time.Second)))
+	http.SetCookie(c.w, logInCookie(c.r, try.State, kept.Encode(), int(loginTimeout/time.Second)))
 	c.w.Header().Set("Location", page)
 	c.w.WriteHeader(http.StatusFound)
 	return nil
@@ -121,7 +121,7 @@ func (s *server) endLogIn(c *call, back string) error {
 		return err
 	}
 	infoOf(c.r).user = c.identity.User
-	if c.actor, err = c.as("Leat-Client", c.actor); err != nil {
+	if c.actor, err = c.actorFor("Leat-Client", c.actor); err != nil {
 		return err
 	}
 	if _, err := s.logIn(c); err != nil {

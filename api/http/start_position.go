@@ -24,14 +24,14 @@ func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
 	}
 	at, err := literal.Time(from, time.UTC)
 	if err != nil {
-		return start, invalid("from", "is neither earliest, latest nor an offset, so it %v%s", err, plusAdvice(from))
+		return start, invalid("from", "is neither earliest, latest nor an offset, so it %v%s", err, unescapedPlusHint(from))
 	}
 	start.Kind, start.Time = eventstore.StartTime, at
 	return start, nil
 }
 
-// plusAdvice returns a hint for a timestamp whose unescaped + was decoded as a space.
-func plusAdvice(text string) string {
+// unescapedPlusHint returns a hint for a timestamp whose unescaped + was decoded as a space.
+func unescapedPlusHint(text string) string {
 	if strings.Contains(text, " ") {
 		return " (in a URL, write + as %2B)"
 	}

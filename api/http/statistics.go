@@ -41,8 +41,8 @@ func (s *server) awaitMinPosition(c *call, projection string) (eventstore.Positi
 }
 
 var getStatisticsDoc = operation{
-	id: "getStatistics", shared: true, summary: "Get statistics of channels: counts, and the latencies to the first delivery and to the ack",
-	about: "The statistics follow the log, usually within a second. position says how far they are.",
+	id: "getStatistics", cacheable: true, summary: "Get statistics of channels: counts, and the latencies to the first delivery and to the ack",
+	description: "The statistics follow the log, usually within a second. position says how far they are.",
 	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[time.Time]("from", "start of the statistics, at most 31 days before to; default: an hour before to"),
@@ -87,7 +87,7 @@ func latenciesOf(l queries.Latencies) api.Latencies {
 }
 
 var listConsumersDoc = operation{
-	id: "listConsumers", shared: true, summary: "List consumers: the connected ones, and then all that took or settled messages; the most recent first",
+	id: "listConsumers", cacheable: true, summary: "List consumers: the connected ones, and then all that took or settled messages; the most recent first",
 	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),
@@ -117,7 +117,7 @@ func (s *server) listConsumers(c *call) error {
 }
 
 var listFailuresDoc = operation{
-	id: "listFailures", shared: true, summary: "List the routing keys whose messages failed, with the reasons; most failures first",
+	id: "listFailures", cacheable: true, summary: "List the routing keys whose messages failed, with the reasons; most failures first",
 	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),

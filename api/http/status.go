@@ -10,7 +10,7 @@ import (
 )
 
 var getStatusDoc = operation{
-	id: "getStatus", shared: true, summary: "Get the state of the broker and its database",
+	id: "getStatus", cacheable: true, summary: "Get the state of the broker and its database",
 	responses: ok[api.Status]("The status."),
 }
 
@@ -88,7 +88,7 @@ func (s *server) getStatus(c *call) error {
 }
 
 var getDoctorDoc = operation{
-	id: "getDoctor", shared: true, summary: "Diagnose database problems and suggest fixes",
+	id: "getDoctor", cacheable: true, summary: "Diagnose database problems and suggest fixes",
 	responses: ok[api.Examination]("The examination. Its status is 200 even if something is wrong."),
 }
 
@@ -116,7 +116,7 @@ func holderOf(h *eventstore.Holder) *api.Holder {
 
 var verifyDoc = operation{
 	id: "verifyProjections", summary: "Compare the queue views with the log, message by message", safe: true,
-	bodies: mayTake[struct{}](),
+	bodies: optionalJSONBody[struct{}](),
 	query: []parameter{
 		query[bool]("fromCheckpoint", "compare only the events since the last checkpoint of the queue views; default false"),
 		query[int]("limit", "maximum number of differences, 1 to 1000; default 100"),
@@ -155,8 +155,8 @@ func Verified(found []projections.Difference) api.VerifyResult {
 
 var rebuildDoc = operation{
 	id: "rebuildProjections", summary: "Rebuild the queue views from the log; polls and settlements wait meanwhile",
-	about:  "The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
-	bodies: mayTake[struct{}](),
+	description: "The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
+	bodies:      optionalJSONBody[struct{}](),
 	query: []parameter{
 		query[api.Duration]("wait", "how long to wait for open transactions that use the views; default 5s. After that the response is busy, and names the session"),
 	},

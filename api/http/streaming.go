@@ -18,7 +18,7 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
-		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
+		_ = control.SetWriteDeadline(time.Now().Add(endTimeout))
 	})
 	defer func() {
 		release()
@@ -29,7 +29,7 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	}
 	subscription, err := s.Streams.Subscribe(ctx, request)
 	if err != nil {
-		return endOf(ctx, err)
+		return endCause(ctx, err)
 	}
 	defer subscription.Close()
 	at := subscription.Subscribed()
@@ -54,7 +54,7 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	}
 	info := infoOf(c.r)
 	info.messages, info.end = w.messages, clientClosed
-	if err = endOf(ctx, err); w.broken || errors.Is(err, context.Canceled) {
+	if err = endCause(ctx, err); w.broken || errors.Is(err, context.Canceled) {
 		return nil
 	}
 	// The status was sent already, so the problem comes after the messages.
@@ -64,11 +64,11 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	return nil
 }
 
-// endWithin is the timeout for writing the final error of a streaming response.
-const endWithin = 2 * time.Second
+// endTimeout is the timeout for writing the final error of a streaming response.
+const endTimeout = 2 * time.Second
 
-// endOf returns why the context ended, or err if the context has not ended.
-func endOf(ctx context.Context, err error) error {
+// endCause returns why the context ended, or err if the context has not ended.
+func endCause(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
@@ -99,7 +99,7 @@ func (w *lineWriter) next(ctx context.Context, f framing, from api.Subscription,
 	}
 	out := w.buffer[:0]
 	if len(batch.Messages) == 0 || batch.Assigned {
-		out = f.sign(out, &batch)
+		out = f.status(out, &batch)
 	}
 	for i, m := range batch.Messages {
 		var lease eventstore.Lease
@@ -140,7 +140,7 @@ func (w *lineWriter) put(ctx context.Context, data []byte) error {
 	err := w.control.SetWriteDeadline(time.Now().Add(timeout))
 	// If the response is being shut down, restore the short write deadline, which the call above may have overwritten.
 	if err == nil && ctx.Err() != nil {
-		err = w.control.SetWriteDeadline(time.Now().Add(endWithin))
+		err = w.control.SetWriteDeadline(time.Now().Add(endTimeout))
 	}
 	if err == nil {
 		_, err = w.c.w.Write(data)
@@ -209,8 +209,8 @@ type framing interface {
 	contentType() string
 	begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []byte
 	message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte
-	// sign writes a heartbeat, or the new partitions of a group's member.
-	sign(b []byte, batch *eventstore.StreamBatch) []byte
+	// status writes a heartbeat, or the new partitions of a group's member.
+	status(b []byte, batch *eventstore.StreamBatch) []byte
 	end(b []byte, p *api.Problem) []byte
 }
 
@@ -225,7 +225,7 @@ func (ndjson) message(b []byte, m *eventstore.StreamMessage, lease eventstore.Le
 	return append(api.AppendStreamLine(b, m, lease), '\n')
 }
 
-func (ndjson) sign(b []byte, _ *eventstore.StreamBatch) []byte { return append(b, '\n') }
+func (ndjson) status(b []byte, _ *eventstore.StreamBatch) []byte { return append(b, '\n') }
 
 func (ndjson) end(b []byte, p *api.Problem) []byte {
 	b = append(b, `{"error":`...)
@@ -271,7 +271,7 @@ func (f *sse) id(b []byte, last eventstore.Offset) []byte {
 	return append(strconv.AppendInt(b, int64(last), 10), '\n')
 }
 
-func (f *sse) sign(b []byte, batch *eventstore.StreamBatch) []byte {
+func (f *sse) status(b []byte, batch *eventstore.StreamBatch) []byte {
 	if batch.Assigned {
 		b = append(b, "event: assigned\ndata: "...)
 		frame := api.AssignedFrame{Type: api.FrameAssigned, Leases: append([]eventstore.Lease{}, batch.Held...), Partitions: batch.Partitions}

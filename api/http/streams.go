@@ -10,7 +10,7 @@ import (
 )
 
 var readStreamDoc = operation{
-	id: "readStream", summary: "Read a stream in pages, without waiting for new messages", reads: true,
+	id: "readStream", summary: "Read a stream in pages, without waiting for new messages", readsMessages: true,
 	query: []parameter{
 		query[string]("from", "earliest (the default), latest, an offset, or a time (RFC 3339)"),
 		query[int64]("epoch", "epoch of the offset; the request is refused if the stream has another epoch now"),
@@ -51,7 +51,7 @@ func (s *server) readStream(c *call) error {
 }
 
 // patternOf reads the parameter key. Without it, the pattern matches all routing keys.
-func patternOf(q *values) (eventstore.Pattern, error) {
+func patternOf(q *queryValues) (eventstore.Pattern, error) {
 	if !q.has("key") {
 		return eventstore.Pattern{}, nil
 	}

@@ -17,7 +17,7 @@ import (
 
 var subscribeDoc = operation{
 	id: "subscribe", summary: "Subscribe to a stream over a WebSocket, or as Server-Sent Events or NDJSON", socket: true,
-	about: subscribeAbout,
+	description: subscribeAbout,
 	query: []parameter{
 		query[string]("from", "where to begin: earliest, latest (the default: messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest"),
 		query[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),

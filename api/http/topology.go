@@ -9,8 +9,8 @@ import (
 )
 
 var getTopologyDoc = operation{
-	id: "getTopology", shared: true, summary: "Get the graph of channels and links, by search and neighbourhood",
-	about: "The graph has the selected channels, and those upstream and downstream of them, the nearest first." +
+	id: "getTopology", cacheable: true, summary: "Get the graph of channels and links, by search and neighbourhood",
+	description: "The graph has the selected channels, and those upstream and downstream of them, the nearest first." +
 		" It leaves out channels that the user may neither read nor configure.",
 	query: []parameter{
 		query[string]("search", "select the channels with this text in their name, in any case"),
@@ -26,7 +26,7 @@ func (s *server) getTopology(c *call) (err error) {
 	if q.err != nil {
 		return q.err
 	}
-	if filter.Channels, _, err = s.permitted(c, access.Configure|access.Read, ""); err != nil {
+	if filter.Channels, _, err = s.permittedChannels(c, access.Configure|access.Read, ""); err != nil {
 		return err
 	}
 	found, err := s.Queries.Topology(c.ctx(), filter)

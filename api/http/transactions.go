@@ -19,9 +19,9 @@ const maxTransactionParts = 100
 
 var transactDoc = operation{
 	id: "transact", summary: "Publish, ack, cancel and commit replication points atomically", hot: true,
-	about: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
+	description: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
 		"any other is idempotent if it has messages, all with a dedupId.",
-	bodies: takes[api.Transaction](), responses: ok[api.TransactionResult]("The transaction is committed."),
+	bodies: jsonBody[api.Transaction](), responses: ok[api.TransactionResult]("The transaction is committed."),
 }
 
 // transactionBody mirrors api.Transaction, but keeps the messages as raw JSON, so that they can be decoded one by one

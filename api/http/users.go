@@ -44,9 +44,9 @@ func permissionsOf(list []queries.Permission) []api.Permission {
 
 var createUserDoc = operation{
 	id: "createUser", summary: "Create a user",
-	about:     "As soon as there is a user, every request needs credentials. So the first user must have the role admin, and a password or a token.",
-	bodies:    takes[api.UserSpec](),
-	responses: []response{gives[api.User](http.StatusCreated, "The user exists now.")},
+	description: "As soon as there is a user, every request needs credentials. So the first user must have the role admin, and a password or a token.",
+	bodies:      jsonBody[api.UserSpec](),
+	responses:   []response{jsonResponse[api.User](http.StatusCreated, "The user exists now.")},
 }
 
 func (s *server) createUser(c *call) error {
@@ -97,7 +97,7 @@ func (s *server) getUser(c *call) error {
 
 var alterUserDoc = operation{
 	id: "alterUser", summary: "Change the role, the password, the permissions or the claims of a user, or disable it",
-	bodies:    takes[api.UserPatch](),
+	bodies:    jsonBody[api.UserPatch](),
 	responses: ok[api.User]("The user as it is now."),
 }
 
@@ -114,7 +114,7 @@ func (s *server) alterUser(c *call) error {
 		return err
 	}
 	s.changed(c)
-	c.wrote = true
+	c.mayHaveCommitted = true
 	return s.getUser(c)
 }
 
@@ -139,8 +139,8 @@ func (s *server) done(c *call) error {
 
 var createTokenDoc = operation{
 	id: "createToken", summary: "Create a token for a user; only the response shows it",
-	bodies:    mayTake[api.TokenSpec](),
-	responses: []response{gives[api.Token](http.StatusCreated, "The token. Keep it safe: the broker has only its digest.")},
+	bodies:    optionalJSONBody[api.TokenSpec](),
+	responses: []response{jsonResponse[api.Token](http.StatusCreated, "The token. Keep it safe: the broker has only its digest.")},
 }
 
 func (s *server) createToken(c *call) error {

@@ -10,7 +10,7 @@ import (
 )
 
 var listKeysDoc = operation{
-	id: "listKeys", summary: "List the routing keys of a versioned stream, each with its version and last message", reads: true,
+	id: "listKeys", summary: "List the routing keys of a versioned stream, each with its version and last message", readsMessages: true,
 	query: paging(), responses: ok[api.KeyHeadPage]("A page of keys, in byte order."),
 }
 
@@ -34,7 +34,7 @@ func (s *server) listKeys(c *call) error {
 }
 
 var readKeyDoc = operation{
-	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", reads: true, hot: true,
+	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", readsMessages: true, hot: true,
 	query: []parameter{
 		query[int64]("from", "version of the page's first message; default: the oldest, or the newest with backwards"),
 		query[bool]("backwards", "newest first; default false"),
@@ -70,16 +70,16 @@ func (s *server) readKey(c *call) error {
 	}
 	wire.Basis, wire.SnapshotValid = page.Basis, page.SnapshotValid
 	if dedupID != "" { // look up the dedup id after reading the page, so that no append in the page is missed
-		if wire.Appended, err = s.appended(c, key, dedupID); err != nil {
+		if wire.Appended, err = s.earlierResults(c, key, dedupID); err != nil {
 			return err
 		}
 	}
 	return c.respond(http.StatusOK, wire)
 }
 
-// appended returns the results of the earlier publish with this dedup id, as a retry would get them. Only a user who
+// earlierResults returns the results of the earlier publish with this dedup id, as a retry would get them. Only a user who
 // may publish learns where copies were routed.
-func (s *server) appended(c *call, key, dedupID string) (results []api.Published, err error) {
+func (s *server) earlierResults(c *call, key, dedupID string) (results []api.Published, err error) {
 	found, err := s.Queries.Appended(c.ctx(), c.name(), key, dedupID)
 	for _, m := range found {
 		result := commands.Published{MessageID: m.MessageID, OriginMessageID: m.MessageID, Offset: &m.Offset, Version: m.Version, Duplicate: true}

@@ -65,14 +65,14 @@ func vhostsOf(channels []queries.ChannelStatus) map[string]string {
 // visibleMetrics keeps the series whose labels are all in neutralLabels or name a channel that the caller can see. That
 // excludes relays, mirrors and schedules, whose labels do not identify their channel.
 func (s *server) visibleMetrics(c *call, families []*dto.MetricFamily) []*dto.MetricFamily {
-	vhosts := *cmp.Or(s.measured.vhosts.Load(), new(map[string]string))
+	vhosts := *cmp.Or(s.metrics.vhosts.Load(), new(map[string]string))
 	foreign := func(label *dto.LabelPair) bool {
 		switch label.GetName() {
 		case "queue", "stream", "exchange", "channel":
 			if vhost, known := vhosts[label.GetValue()]; known {
 				return !s.Access.Sees(c.identity, vhost, label.GetValue())
 			}
-			return label.GetValue() == others || !s.may(c, access.OnChannel, label.GetValue())
+			return label.GetValue() == overflowLabel || !s.may(c, access.OnChannel, label.GetValue())
 		default:
 			return !slices.Contains(neutralLabels, label.GetName())
 		}

@@ -92,7 +92,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	}
 	ctx := client.WithCauses(publishContext(messages[0].Context())) // clear the context's causes: each message already has its own
 	if len(batch) == 1 {
-		err = p.declaring(ctx, topic, func() error {
+		err = p.withAutoDeclare(ctx, topic, func() error {
 			_, err := gatherer.Publish(ctx, batch[0])
 			return err
 		})
@@ -150,13 +150,13 @@ func (p *Publisher) marshal(topic string, messages []*message.Message) ([]api.Me
 	return batch, nil
 }
 
-// declaring runs publish. If the topic does not exist, nothing was stored, so it declares the topic and retries.
-func (p *Publisher) declaring(ctx context.Context, topic string, publish func() error) error {
+// withAutoDeclare runs publish. If the topic does not exist, nothing was stored, so it declares the topic and retries.
+func (p *Publisher) withAutoDeclare(ctx context.Context, topic string, publish func() error) error {
 	err := publish()
 	if codeOf(err) != domain.ChannelNotFound || p.config.Topics.MustExist {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, initializeWithin)
+	ctx, cancel := context.WithTimeout(ctx, initializeTimeout)
 	defer cancel()
 	if err := declare(ctx, p.leat, topic, p.config.Topics.spec()); err != nil {
 		return err
@@ -173,8 +173,8 @@ const (
 
 func (p *Publisher) publishParts(ctx context.Context, gatherer *client.Publisher, topic string, batch []api.Message) error {
 	for len(batch) > 0 {
-		n := part(batch)
-		err := p.declaring(ctx, topic, func() error {
+		n := messagesPerRequest(batch)
+		err := p.withAutoDeclare(ctx, topic, func() error {
 			_, err := gatherer.PublishAll(ctx, batch[:n])
 			return err
 		})
@@ -186,8 +186,8 @@ func (p *Publisher) publishParts(ctx context.Context, gatherer *client.Publisher
 	return nil
 }
 
-// part returns how many messages fit into a request, at least one.
-func part(batch []api.Message) int {
+// messagesPerRequest returns how many messages fit into a request, at least one.
+func messagesPerRequest(batch []api.Message) int {
 	bytes := 0
 	for i := range batch {
 		bytes += len(batch[i].Payload) + len(batch[i].PayloadBase64) + len(batch[i].Headers)

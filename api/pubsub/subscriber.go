@@ -87,8 +87,8 @@ type Subscriber struct {
 	config SubscriberConfig
 	logger watermill.LoggerAdapter
 
-	stop   context.CancelFunc                                          // ends all subscriptions
-	joined func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also canceled when the subscriber stops
+	stop        context.CancelFunc                                          // ends all subscriptions
+	joinContext func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also canceled when the subscriber stops
 
 	mu            sync.Mutex
 	closed        bool
@@ -121,16 +121,16 @@ func NewSubscriber(leat *client.Client, config SubscriberConfig, logger watermil
 			cancel()
 		}
 	}
-	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, joined: joined}, nil
+	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, joinContext: joined}, nil
 }
 
-// initializeWithin is the timeout of declarations for which the caller passes no context.
-const initializeWithin = time.Minute
+// initializeTimeout is the timeout of declarations for which the caller passes no context.
+const initializeTimeout = time.Minute
 
 // SubscribeInitialize declares the topic and the group. The group gets all messages that
 // are published after that.
 func (s *Subscriber) SubscribeInitialize(topic string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), initializeWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), initializeTimeout)
 	defer cancel()
 	if _, err := s.initialize(ctx, topic); err != nil {
 		return fmt.Errorf("initialize subscribers to %s: %w", topic, err)
@@ -187,9 +187,9 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	if err := s.begin(); err != nil {
 		return nil, fmt.Errorf("subscribe to %s: %w", topic, err)
 	}
-	running, stop := s.joined(ctx)
+	running, stop := s.joinContext(ctx)
 	one := &subscription{
-		subscriber: s, topic: topic, given: ctx.Done(), running: running.Done(),
+		subscriber: s, topic: topic, callerDone: ctx.Done(), running: running.Done(),
 		out: make(chan *message.Message), ready: make(chan struct{}),
 		logger: s.logger.With(watermill.LogFields{"topic": topic, "group": s.config.Group}),
 	}

@@ -18,7 +18,7 @@ import (
 type subscription struct {
 	subscriber *Subscriber
 	topic      string
-	given      <-chan struct{} // closed when the caller's context ends
+	callerDone <-chan struct{} // closed when the caller's context ends
 	running    <-chan struct{} // closed when the subscription must stop delivering messages
 	out        chan *message.Message
 	ready      chan struct{} // closed after the first connection
@@ -146,7 +146,7 @@ func (s *subscription) offer(ctx context.Context, received Received) (acked bool
 // await waits for the message's ack or nack. If the context passed to Subscribe ends, it cancels the message's context
 // but keeps waiting, because the handler may still ack.
 func (s *subscription) await(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
-	given := s.given
+	given := s.callerDone
 	for {
 		select {
 		case <-msg.Acked():

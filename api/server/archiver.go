@@ -59,23 +59,23 @@ func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	}
 	b.store.ArchiveChecker = follower
 	b.archiver = &archiver{
-		location: config.Archive, follower: follower, store: b.store, queries: reader, logger: b.logger, every: min(archiverEvery, config.ArchiveInterval),
+		location: config.Archive, follower: follower, store: b.store, queries: reader, logger: b.logger, pollInterval: min(archiverInterval, config.ArchiveInterval),
 	}
 	if before != nil && before.Location != config.Archive {
-		b.archiver.former = before.Location
+		b.archiver.previousLocation = before.Location
 	}
 	return nil
 }
 
 // archiver is the maintenance task that runs continuous archiving when it is due.
 type archiver struct {
-	location string
-	former   string // archive location recorded in the database at startup, until it changes
-	follower *archive.Follower
-	store    *eventstore.Store
-	queries  *queries.Queries
-	logger   *slog.Logger
-	every    time.Duration // polling interval
+	location         string
+	previousLocation string // archive location recorded in the database at startup, until it changes
+	follower         *archive.Follower
+	store            *eventstore.Store
+	queries          *queries.Queries
+	logger           *slog.Logger
+	pollInterval     time.Duration // polling interval
 
 	ranAt time.Time
 	last  queries.Archive // state at the previous poll
@@ -87,8 +87,8 @@ type archiver struct {
 }
 
 const (
-	archiverEvery = 5 * time.Second
-	damageEvery   = 10 * time.Minute // interval of checking whether damaged files were repaired
+	archiverInterval = 5 * time.Second
+	damageInterval   = 10 * time.Minute // interval of checking whether damaged files were repaired
 )
 
 func (a *archiver) run(ctx context.Context) error {
@@ -98,35 +98,35 @@ func (a *archiver) run(ctx context.Context) error {
 		return err
 	case state == nil:
 		return errors.New("a broker with --archive off has ended archiving: restart this one with the setting that you want")
-	case state.Location != a.location && state.Location != a.former:
+	case state.Location != a.location && state.Location != a.previousLocation:
 		return fmt.Errorf("a broker that started later archives to %s, not to %s: give all brokers the same --archive", state.Location, a.location)
-	case state.Location == a.location && a.former != "":
-		a.logger.Warn("the archive has changed for all brokers: the former one gets no more events or erasures", "former", a.former, "archive", a.location)
-		a.former = ""
+	case state.Location == a.location && a.previousLocation != "":
+		a.logger.Warn("the archive has changed for all brokers: the former one gets no more events or erasures", "former", a.previousLocation, "archive", a.location)
+		a.previousLocation = ""
 	}
 	if a.last.NeedsTakeover && !state.NeedsTakeover || state.LastErasureEnd > a.last.LastErasureEnd { // skip the backoff after a takeover or an erasure: an operator is waiting
 		a.retryAt = time.Time{}
 	}
 	a.last = *state
-	due := state.Due || a.former != "" || state.DamagedFiles > 0 && time.Since(a.ranAt) > min(damageEvery, 10*state.Interval)
+	due := state.Due || a.previousLocation != "" || state.DamagedFiles > 0 && time.Since(a.ranAt) > min(damageInterval, 10*state.Interval)
 	if !due {
 		a.failure, a.pause = nil, 0
 	} else if a.failure == nil || !time.Now().Before(a.retryAt) {
 		if err := a.store.NoticeRestore(ctx, false); err != nil { // before archiving, detect whether this database is a restored copy
 			return err
 		}
-		if a.failure, a.ranAt = ofArchive(a.follower.Run(ctx)), time.Now(); a.failure != nil {
-			a.pause = supervise.Backoff{Min: a.every, Max: 24 * a.every}.Next(a.pause)
+		if a.failure, a.ranAt = opaqueArchiveError(a.follower.Run(ctx)), time.Now(); a.failure != nil {
+			a.pause = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.pause)
 			a.retryAt = time.Now().Add(a.pause)
 		}
 	}
 	_, err = a.follower.Check(ctx)
-	return cmp.Or(a.failure, ofArchive(err))
+	return cmp.Or(a.failure, opaqueArchiveError(err))
 }
 
-// ofArchive hides the wrapped cause of an archive error, so that a timeout or truncated file is not mistaken for a
+// opaqueArchiveError hides the wrapped cause of an archive error, so that a timeout or truncated file is not mistaken for a
 // database outage.
-func ofArchive(err error) error {
+func opaqueArchiveError(err error) error {
 	if _, ours := errors.AsType[*eventstore.Error](err); ours || err == nil {
 		return err
 	}

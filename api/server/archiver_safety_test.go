@@ -336,9 +336,9 @@ func TestArchiveFailuresAreNotTheDatabases(t *testing.T) {
 	stored := []error{&fs.PathError{Err: syscall.ENOSPC}, &os.LinkError{Err: syscall.ENOSPC}, syscall.ENOENT, &fs.PathError{Err: refused}}
 	require.False(t, slices.ContainsFunc(stored, eventstore.Unreachable))
 	for _, err := range []error{io.ErrUnexpectedEOF, context.DeadlineExceeded} {
-		require.False(t, eventstore.Unreachable(ofArchive(err)))
+		require.False(t, eventstore.Unreachable(opaqueArchiveError(err)))
 	}
-	require.True(t, eventstore.Unreachable(ofArchive(eventstore.FromPg(refused))))
+	require.True(t, eventstore.Unreachable(opaqueArchiveError(eventstore.FromPg(refused))))
 }
 
 // Archiving continues after a failover that no running broker saw, so that only PostgreSQL itself can tell that it is a

@@ -200,7 +200,7 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	case <-failed.Done():
 	}
 	b.logger.Info("stopping")
-	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainWithin)
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainTimeout)
 	defer cancel()
 	defer time.AfterFunc(cancelRequestsAfter, b.cancel).Stop()
 	drained := make(chan error, 1)
@@ -248,9 +248,9 @@ func (b *broker) drain(ctx context.Context) error {
 }
 
 // endSessions ends subscriptions and WebSockets. It cuts off clients that do not close their
-// connection within half of stopWithin.
+// connection within half of stopTimeout.
 func (b *broker) endSessions(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, stopWithin/2)
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout/2)
 	defer cancel()
 	if err := errors.Join(b.api.Shutdown(ctx), b.amqp.Shutdown(ctx)); err != nil {
 		b.logger.Info("some connections did not close in time, and were cut off", "error", err)

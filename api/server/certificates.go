@@ -19,9 +19,9 @@ type certificates struct {
 	files  [3]string // certificate, key, and authorities of clients, which may be ""
 	logger *slog.Logger
 
-	mu      sync.Mutex
-	present [3]version // versions of the files when they were last read
-	current *tls.Config
+	mu             sync.Mutex
+	loadedVersions [3]version // versions of the files when they were last read
+	current        *tls.Config
 }
 
 // version detects file changes by modification time and size. A half-written file can have the same time as the
@@ -37,7 +37,7 @@ func newCertificates(config Config) (*certificates, error) {
 	}
 	c := &certificates{files: [3]string{config.TLSCert, config.TLSKey, config.TLSClientCA}, logger: config.Logger}
 	var err error
-	c.present = c.versions()
+	c.loadedVersions = c.versions()
 	c.current, err = c.read()
 	return c, err
 }
@@ -55,10 +55,10 @@ func (c *certificates) latest() *tls.Config {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.versions()
-	if now == c.present {
+	if now == c.loadedVersions {
 		return c.current
 	}
-	c.present = now
+	c.loadedVersions = now
 	fresh, err := c.read()
 	if err != nil {
 		c.logger.Error("the new certificate is not valid, so the old one stays in use", "error", err)

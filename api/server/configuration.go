@@ -22,13 +22,13 @@ func readConfiguration(name string) (*api.Configuration, error) {
 	}
 	file, err := httpapi.ParseConfiguration(data)
 	if err != nil {
-		return nil, fmt.Errorf("read the configuration %s: %w", name, all(err))
+		return nil, fmt.Errorf("read the configuration %s: %w", name, listProblems(err))
 	}
 	return &file, nil
 }
 
-// all expands an error to list each of its problems on its own line.
-func all(err error) error {
+// listProblems expands an error to list each of its problems on its own line.
+func listProblems(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || len(e.Errors) < 2 {
 		return err
@@ -49,16 +49,16 @@ func (b *broker) configure(ctx context.Context, config Config) error {
 	for {
 		plan, instead, err := b.api.ApplyOnce(ctx, configuringActor(), *config.file)
 		if err == nil {
-			b.tell(config.Configuration, plan, instead)
+			b.logConfigured(config.Configuration, plan, instead)
 			return b.access.Refresh(ctx)
 		}
 		if !temporary(err) {
 			if !config.upgraded || ctx.Err() != nil {
-				return fmt.Errorf("apply the configuration %s: %w", config.Configuration, all(err))
+				return fmt.Errorf("apply the configuration %s: %w", config.Configuration, listProblems(err))
 			}
 			// The configuration passed its dry run before the schema upgrade, but the database has changed since. Keep
 			// serving, because the upgrade has locked out all older brokers.
-			b.logger.Error("the configuration is refused, and the broker serves without it, because it has upgraded the database", "file", config.Configuration, "error", all(err))
+			b.logger.Error("the configuration is refused, and the broker serves without it, because it has upgraded the database", "file", config.Configuration, "error", listProblems(err))
 			return nil
 		}
 		b.logger.Warn("the start waits until the configuration can be applied", "file", config.Configuration, "error", err)
@@ -82,8 +82,8 @@ func temporary(err error) bool {
 	return ok && e.Code.Temporary()
 }
 
-// tell logs the outcome of applying the configuration file.
-func (b *broker) tell(name string, plan api.Plan, instead *queries.Configuration) {
+// logConfigured logs the outcome of applying the configuration file.
+func (b *broker) logConfigured(name string, plan api.Plan, instead *queries.Configuration) {
 	counts := map[string]int{}
 	for _, change := range plan.Changes {
 		counts[change.Action]++

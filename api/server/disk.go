@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	diskEvery   = time.Second
-	budgetEvery = 5 * time.Second // less frequent: measuring the database size makes PostgreSQL stat every file
+	diskInterval   = time.Second
+	budgetInterval = 5 * time.Second // less frequent: measuring the database size makes PostgreSQL stat every file
 	// Bounds on the disk space that is kept free. The lower bound leaves room for a private PostgreSQL's WAL and for
 	// growth between two checks. On a very small disk, a quarter of the disk is the lower bound instead.
-	leastReserve = 1 << 30
-	mostReserve  = 4 << 30
+	minReserve = 1 << 30
+	maxReserve = 4 << 30
 )
 
 // disk monitors the free space of the database. While space is low, it makes all brokers and SQL callers reject
@@ -45,10 +45,10 @@ func (d *disk) State(ctx context.Context) (state api.Disk, err error) {
 	if state.Low, err = d.views.RefusesPublishes(ctx); err != nil {
 		return state, err
 	}
-	if state.TotalBytes, state.FreeBytes, err = d.room(size.Database); err != nil {
+	if state.TotalBytes, state.FreeBytes, err = d.capacity(size.Database); err != nil {
 		return state, err
 	}
-	state.ReserveBytes = d.least(state.TotalBytes)
+	state.ReserveBytes = d.minFree(state.TotalBytes)
 	if state.TotalBytes > 0 && size.PerDay > 0 {
 		days := float64(state.FreeBytes) / float64(size.PerDay)
 		if days < 3650 {
@@ -59,9 +59,9 @@ func (d *disk) State(ctx context.Context) (state api.Disk, err error) {
 	return state, nil
 }
 
-// room returns the space for the database, and how much of it is free. used is the size of the
+// capacity returns the space for the database, and how much of it is free. used is the size of the
 // database.
-func (d *disk) room(used int64) (total, free int64, err error) {
+func (d *disk) capacity(used int64) (total, free int64, err error) {
 	if d.space != nil {
 		if total, free, err = d.space(); err != nil {
 			return 0, 0, err
@@ -77,27 +77,27 @@ func (d *disk) room(used int64) (total, free int64, err error) {
 	return total, free, nil
 }
 
-// least returns how much of the space must be free for publishes.
-func (d *disk) least(total int64) int64 {
-	reserve := min(total/100*int64(d.reserve), mostReserve)
+// minFree returns how much of the space must be free for publishes.
+func (d *disk) minFree(total int64) int64 {
+	reserve := min(total/100*int64(d.reserve), maxReserve)
 	if d.space != nil && d.budget == 0 {
-		reserve = max(reserve, min(leastReserve, total/4))
+		reserve = max(reserve, min(minReserve, total/4))
 	}
 	return reserve
 }
 
-// every returns how often to check the disk.
-func (d *disk) every() time.Duration {
+// checkInterval returns how often to check the disk.
+func (d *disk) checkInterval() time.Duration {
 	if d.space == nil || d.budget > 0 {
-		return budgetEvery
+		return budgetInterval
 	}
-	return diskEvery
+	return diskInterval
 }
 
 // check blocks publishes on all brokers if space is low. The block expires after three check intervals unless it is
 // renewed.
 func (d *disk) check(ctx context.Context) error {
-	span := 3 * d.every()
+	span := 3 * d.checkInterval()
 	var used int64
 	if d.budget > 0 {
 		var err error
@@ -105,11 +105,11 @@ func (d *disk) check(ctx context.Context) error {
 			return err
 		}
 	}
-	total, free, err := d.room(used)
+	total, free, err := d.capacity(used)
 	if err != nil {
 		return err
 	}
-	low := free < d.least(total)
+	low := free < d.minFree(total)
 	if !low {
 		span = 0
 	}
@@ -118,7 +118,7 @@ func (d *disk) check(ctx context.Context) error {
 	}
 	switch {
 	case low && !d.low:
-		d.logger.Error("the disk of the database is almost full: publishes are refused until it has more room", "freeBytes", free, "neededBytes", d.least(total), "totalBytes", total)
+		d.logger.Error("the disk of the database is almost full: publishes are refused until it has more room", "freeBytes", free, "neededBytes", d.minFree(total), "totalBytes", total)
 	case d.low && !low:
 		d.logger.Info("the disk of the database has room again: publishes go on", "freeBytes", free, "totalBytes", total)
 	}

@@ -28,14 +28,14 @@ const clockSlack = time.Second // tolerated clock skew
 
 // doctor diagnoses a database and suggests fixes.
 type doctor struct {
-	pool    *pgxpool.Pool
-	store   *eventstore.Store
-	views   *projections.Views
-	queries *queries.Queries
-	disk    *disk
-	replica *eventstore.Replica // nil without a read replica
-	tasks   *eventstore.Tasks
-	ahead   time.Duration // tests add this to the age of open transactions
+	pool     *pgxpool.Pool
+	store    *eventstore.Store
+	views    *projections.Views
+	queries  *queries.Queries
+	disk     *disk
+	replica  *eventstore.Replica // nil without a read replica
+	tasks    *eventstore.Tasks
+	extraAge time.Duration // tests add this to the age of open transactions
 
 	retained *eventstore.Retention // the broker's retention settings; nil if unknown
 
@@ -204,7 +204,7 @@ select pg_is_in_recovery() and not current_setting('hot_standby_feedback')::bool
 
 // standby checks that the replica lets long queries finish. The task "replica" reports one that is unreachable.
 func (d *doctor) standby(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, probeWithin)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var (
 		cancels bool

@@ -31,7 +31,7 @@ func (d *doctor) observe(ctx context.Context) {
 	}
 	d.state, d.observed = *state, true
 	d.state.Tasks = d.tasks.List()
-	d.state.Status.Now = d.state.Status.Now.Add(d.ahead)
+	d.state.Status.Now = d.state.Status.Now.Add(d.extraAge)
 }
 
 // alerted adds the named check's firing alerts to the doctor's report, and reports whether there were any.

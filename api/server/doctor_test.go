@@ -29,7 +29,7 @@ func examined(t *testing.T, url string) api.Examination {
 	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
 	return doctor{
 		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &disk{store: store, views: views}, tasks: &eventstore.Tasks{},
-		ahead: time.Hour,
+		extraAge: time.Hour,
 	}.examine(t.Context())
 }
 

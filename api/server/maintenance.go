@@ -23,7 +23,7 @@ func (b *broker) maintenance(config Config) []task {
 		{"restores", time.Second, func(ctx context.Context) error { return b.store.NoticeRestore(ctx, false) }},
 		{"durability", 5 * time.Second, pgsession.FollowDurability(b.pool)},
 		{"frozen sessions", 3 * time.Second, (&frozenSessions{pool: b.pool, logger: b.logger, after: pgsession.IdleTimeout}).check},
-		{"disk", b.disk.every(), b.disk.check},
+		{"disk", b.disk.checkInterval(), b.disk.check},
 		{"views", time.Second, b.views.Keep},
 		{"checkpoints", time.Minute, func(ctx context.Context) error {
 			_, err := b.views.Checkpoint(ctx)
@@ -44,7 +44,7 @@ func (b *broker) maintenance(config Config) []task {
 		tasks = append(tasks, task{"replica", 5 * time.Second, b.replica.Reach})
 	}
 	if b.archiver != nil {
-		tasks = append(tasks, task{"archive", b.archiver.every, b.archiver.run})
+		tasks = append(tasks, task{"archive", b.archiver.pollInterval, b.archiver.run})
 	}
 	if config.Retention > 0 {
 		tasks = append(tasks, task{"retention", time.Minute, func(ctx context.Context) error {

@@ -14,8 +14,8 @@ import (
 
 // Timing of readiness checks.
 const (
-	probeWithin    = 2 * time.Second // timeout of the database probe
-	probeDiskEvery = 5 * time.Second // minimum interval between disk probes, each of which writes a megabyte
+	probeTimeout      = 2 * time.Second // timeout of the database probe
+	probeDiskInterval = 5 * time.Second // minimum interval between disk probes, each of which writes a megabyte
 )
 
 // readiness checks everything that the broker needs.
@@ -58,10 +58,10 @@ type diskCheck struct {
 func (d *diskCheck) Ready(ctx context.Context) api.Check {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.lastAt.IsZero() && time.Since(d.lastAt) < probeDiskEvery {
+	if !d.lastAt.IsZero() && time.Since(d.lastAt) < probeDiskInterval {
 		return d.last
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeWithin)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 	defer cancel()
 	err := d.check(ctx)
 	d.last, d.lastAt = api.Check{Name: "disk", OK: true}, time.Now()
@@ -80,7 +80,7 @@ func (d *diskCheck) Ready(ctx context.Context) api.Check {
 
 // viewsReady checks the database and the queue views.
 func viewsReady(ctx context.Context, v *projections.Views) []api.Check {
-	ctx, cancel := context.WithTimeout(ctx, probeWithin)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	alive, err := v.Alive(ctx)
 	database := api.Check{Name: "database", OK: err == nil}

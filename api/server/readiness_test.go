@@ -24,13 +24,13 @@ func TestProbesShareACheckOfTheDisk(t *testing.T) {
 		}
 		require.Equal(t, 1, checks)
 		err = full
-		<-time.After(probeDiskEvery)
+		<-time.After(probeDiskInterval)
 		for range 10 {
 			require.Equal(t, api.Check{Name: "disk", Detail: "full"}, disk.Ready(t.Context()))
 		}
 		require.Equal(t, 2, checks)
 		err = nil
-		<-time.After(probeDiskEvery)
+		<-time.After(probeDiskInterval)
 		require.True(t, disk.Ready(t.Context()).OK)
 	})
 }

@@ -24,13 +24,13 @@ import (
 )
 
 const (
-	// stopWithin is the broker's shutdown timeout. A private PostgreSQL may then take as long again.
-	stopWithin = 10 * time.Second
+	// stopTimeout is the broker's shutdown timeout. A private PostgreSQL may then take as long again.
+	stopTimeout = 10 * time.Second
 	// cancelRequestsAfter is how long shutdown waits before it cancels in-flight requests, such as statements blocked on a
 	// lock, so that their callers still get a response.
 	cancelRequestsAfter = 8 * time.Second
-	// drainWithin is how long shutdown waits before it disconnects clients that do not read their responses.
-	drainWithin = 9 * time.Second
+	// drainTimeout is how long shutdown waits before it disconnects clients that do not read their responses.
+	drainTimeout = 9 * time.Second
 )
 
 // ballast is the size of an allocation that is never used, and so needs no real memory. The garbage
@@ -160,7 +160,7 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 		return fmt.Errorf("start PostgreSQL: %w", err)
 	}
 	defer func() {
-		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopWithin)
+		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
 		if err := database.Stop(stopping); err != nil {
 			config.Logger.Error("stop PostgreSQL", "error", err)
@@ -193,8 +193,8 @@ func runWithin(ctx context.Context, config Config, private *pgserver.Server) err
 	select {
 	case err := <-ended:
 		return err
-	case <-time.After(stopWithin):
-		return fmt.Errorf("stop the broker: parts of it still worked after %v", stopWithin)
+	case <-time.After(stopTimeout):
+		return fmt.Errorf("stop the broker: parts of it still worked after %v", stopTimeout)
 	}
 }
 

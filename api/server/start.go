@@ -60,7 +60,7 @@ limit 1`
 
 // startObstacle asks over a new connection what the sessions of brokers wait for.
 func startObstacle(ctx context.Context, url string) string {
-	ctx, cancel := context.WithTimeout(ctx, probeWithin)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	config, err := pgsession.Parse(url)
 	if err != nil {

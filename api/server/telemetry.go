@@ -22,8 +22,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// telemetryWithin is the timeout for exporting the last spans and metrics at shutdown.
-const telemetryWithin = time.Second
+// telemetryTimeout is the timeout for exporting the last spans and metrics at shutdown.
+const telemetryTimeout = time.Second
 
 // telemetry has the metrics and traces of the broker. The standard variables OTEL_… say whether it also exports them.
 type telemetry struct {
@@ -97,7 +97,7 @@ func instance(address net.Addr) string {
 
 // stop exports the last spans and metrics.
 func (t *telemetry) stop(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, telemetryWithin)
+	ctx, cancel := context.WithTimeout(ctx, telemetryTimeout)
 	defer cancel()
 	for _, stop := range t.stops {
 		_ = stop(ctx) // exportLog has logged the error

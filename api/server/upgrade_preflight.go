@@ -87,5 +87,5 @@ func rehearseConfiguration(ctx context.Context, config Config, pool *pgxpool.Poo
 	if err == nil || temporary(err) { // the real startup retries temporary errors
 		return nil
 	}
-	return fmt.Errorf("apply the configuration %s: %w", config.Configuration, all(err))
+	return fmt.Errorf("apply the configuration %s: %w", config.Configuration, listProblems(err))
 }

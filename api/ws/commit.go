@@ -26,7 +26,7 @@ func (c *committer) add(ctx context.Context, s *session, to api.Subscription, by
 	waiting, working := c.waiting[by]
 	if n := len(waiting); n < maxWaiting {
 		waiting = append(waiting, p)
-	} else if covers(p, waiting[n-1]) {
+	} else if includesCommit(p, waiting[n-1]) {
 		waiting[n-1] = p
 	} else {
 		return eventstore.NewError(eventstore.InvalidRequest, "%d commits wait already, and this one does not include the last of them.", n)
@@ -41,8 +41,8 @@ func (c *committer) add(ctx context.Context, s *session, to api.Subscription, by
 	return nil
 }
 
-// covers reports whether a commit of p includes a commit of earlier.
-func covers(p, earlier eventstore.StreamPosition) bool {
+// includesCommit reports whether a commit of p includes a commit of earlier.
+func includesCommit(p, earlier eventstore.StreamPosition) bool {
 	return p.Epoch == earlier.Epoch && p.Offset >= earlier.Offset
 }
 
@@ -53,7 +53,7 @@ func (c *committer) work(ctx context.Context, s *session, to api.Subscription, b
 		if run == nil {
 			return
 		}
-		if err := guard(func() error { return commitRun(ctx, s, to, by, run) }); err != nil {
+		if err := recoverPanic(func() error { return commitRun(ctx, s, to, by, run) }); err != nil {
 			s.end(err)
 			return
 		}
@@ -71,7 +71,7 @@ func (c *committer) take(by eventstore.Lease) []eventstore.StreamPosition {
 		return nil
 	}
 	n := 1
-	for n < len(waiting) && covers(waiting[n], waiting[n-1]) {
+	for n < len(waiting) && includesCommit(waiting[n], waiting[n-1]) {
 		n++
 	}
 	c.waiting[by] = waiting[n:]

@@ -28,22 +28,22 @@ func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patt
 // lease.
 const maxSent = 1 << 17
 
-// leaseless lets a consumer group member ack and commit by offset alone, without naming a partition lease. The offset
+// leaseTracker lets a consumer group member ack and commit by offset alone, without naming a partition lease. The offset
 // covers its message and everything sent before it on this connection. That may exclude some lower offsets, because a
 // member receives older messages when it takes over a partition.
-type leaseless struct {
+type leaseTracker struct {
 	api.Subscription
 
-	mu        sync.Mutex
-	named     bool              // the client sends leases itself, so no tracking is needed
-	sent      []sent            // not yet committed, in delivery order
-	dropped   int               // number of entries already removed from the front of sent
-	acked     int               // number of acked deliveries, including those removed from sent
-	committed eventstore.Offset // the highest committed offset plus one
+	mu                sync.Mutex
+	clientSendsLeases bool              // the client sends leases itself, so no tracking is needed
+	sent              []sentMessage     // not yet committed, in delivery order
+	dropped           int               // number of entries already removed from the front of sent
+	acked             int               // number of acked deliveries, including those removed from sent
+	committed         eventstore.Offset // the highest committed offset plus one
 }
 
-// sent is a delivered message, or a heartbeat if the lease is zero.
-type sent struct {
+// sentMessage is a delivered message, or a heartbeat if the lease is zero.
+type sentMessage struct {
 	lease  eventstore.Lease
 	offset eventstore.Offset
 	end    eventstore.Offset // also acks this message; for the last in a batch, the batch's next offset - 1
@@ -55,25 +55,25 @@ func withOptionalLeases(s api.Subscription) api.Subscription {
 	if s.Subscribed().Leases == nil {
 		return s
 	}
-	return &leaseless{Subscription: s}
+	return &leaseTracker{Subscription: s}
 }
 
-func (l *leaseless) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
+func (l *leaseTracker) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
 	batch, err := l.Subscription.Next(ctx, idle)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err != nil || l.named {
+	if err != nil || l.clientSendsLeases {
 		return batch, err
 	}
 	for i, lease := range batch.Leases {
-		l.sent = append(l.sent, sent{lease, batch.Messages[i].Offset, batch.Messages[i].Offset})
+		l.sent = append(l.sent, sentMessage{lease, batch.Messages[i].Offset, batch.Messages[i].Offset})
 	}
 	end, n := batch.Next.Offset-1, len(l.sent)
 	switch {
 	case len(batch.Leases) > 0:
 		l.sent[n-1].end = end
 	case !batch.Assigned && (n == 0 || l.sent[n-1].end != end):
-		l.sent = append(l.sent, sent{offset: end, end: end})
+		l.sent = append(l.sent, sentMessage{offset: end, end: end})
 	}
 	if n > maxSent {
 		l.compact(n / 2)
@@ -82,10 +82,10 @@ func (l *leaseless) Next(ctx context.Context, idle time.Duration) (eventstore.St
 }
 
 // compact bounds the list of uncommitted deliveries: of the oldest n, it keeps only the last one for each lease.
-func (l *leaseless) compact(n int) {
+func (l *leaseTracker) compact(n int) {
 	last := lastOffsets(l.sent[:n])
 	before := len(l.sent)
-	kept := slices.DeleteFunc(l.sent[:n], func(s sent) bool {
+	kept := slices.DeleteFunc(l.sent[:n], func(s sentMessage) bool {
 		offset, ok := last[s.lease]
 		return !ok || offset != s.offset
 	})
@@ -93,13 +93,13 @@ func (l *leaseless) compact(n int) {
 	l.dropped += before - len(l.sent)
 }
 
-func (l *leaseless) Ack(by eventstore.Lease, offset eventstore.Offset) error {
+func (l *leaseTracker) Ack(by eventstore.Lease, offset eventstore.Offset) error {
 	if l.names(by) {
 		return l.Subscription.Ack(by, offset)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	covered, through, known := l.cover(l.acked, offset)
+	covered, through, known := l.offsetsByLease(l.acked, offset)
 	if !known {
 		return l.Subscription.Ack(by, offset) // returns the error for the missing lease
 	}
@@ -114,12 +114,12 @@ func (l *leaseless) Ack(by eventstore.Lease, offset eventstore.Offset) error {
 
 // Commit lets a group member commit without naming a lease: it advances every partition whose deliveries the offset
 // covers. If another member has taken over one of them, it returns point_taken once, and still commits the others.
-func (l *leaseless) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
+func (l *leaseTracker) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
 	if l.names(by) {
 		return l.Subscription.Commit(ctx, by, last)
 	}
 	l.mu.Lock()
-	covered, through, known := l.cover(0, last.Offset)
+	covered, through, known := l.offsetsByLease(0, last.Offset)
 	l.mu.Unlock()
 	if !known {
 		return l.Subscription.Commit(ctx, by, last) // returns the error for the missing lease
@@ -149,27 +149,27 @@ func (l *leaseless) Commit(ctx context.Context, by eventstore.Lease, last events
 
 // names reports whether this or any earlier ack or commit has specified a lease. Once one has, deliveries are no longer
 // tracked.
-func (l *leaseless) names(by eventstore.Lease) bool {
+func (l *leaseTracker) names(by eventstore.Lease) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if by != (eventstore.Lease{}) {
-		l.named, l.sent = true, nil
+		l.clientSendsLeases, l.sent = true, nil
 	}
-	return l.named
+	return l.clientSendsLeases
 }
 
-// cover returns, per lease, the last offset that a cumulative ack or commit of the given offset includes. It scans the
+// offsetsByLease returns, per lease, the last offset that a cumulative ack or commit of the given offset includes. It scans the
 // recorded deliveries, starting at the given index and stopping after the first match. An offset that was already acked
 // or committed includes nothing. The caller holds mu.
-func (l *leaseless) cover(from int, offset eventstore.Offset) (last map[eventstore.Lease]eventstore.Offset, through int, known bool) {
-	identifies := func(s sent) bool { return s.offset == offset || s.end == offset }
+func (l *leaseTracker) offsetsByLease(from int, offset eventstore.Offset) (last map[eventstore.Lease]eventstore.Offset, through int, known bool) {
+	identifies := func(s sentMessage) bool { return s.offset == offset || s.end == offset }
 	skip := min(max(from-l.dropped, 0), len(l.sent))
 	n := slices.IndexFunc(l.sent[skip:], identifies) + 1
 	known = n > 0 || offset < l.committed || slices.ContainsFunc(l.sent[:skip], identifies)
 	return lastOffsets(l.sent[skip : skip+n]), l.dropped + skip + n, known
 }
 
-func lastOffsets(entries []sent) map[eventstore.Lease]eventstore.Offset {
+func lastOffsets(entries []sentMessage) map[eventstore.Lease]eventstore.Offset {
 	last := map[eventstore.Lease]eventstore.Offset{}
 	for _, s := range entries {
 		last[s.lease] = s.offset

@@ -53,7 +53,7 @@ func TestGroupWithoutLeases(t *testing.T) {
 	t.Parallel()
 	a, b := eventstore.Lease{Partition: 0, Generation: 7}, eventstore.Lease{Partition: 1, Generation: 9}
 	member := &groupMember{acked: offsetsByLease{}, committed: offsetsByLease{}}
-	l := &leaseless{Subscription: member}
+	l := &leaseTracker{Subscription: member}
 	deliver := func(by eventstore.Lease, next eventstore.Offset, offsets ...eventstore.Offset) {
 		member.batch = eventstore.StreamBatch{Next: eventstore.StreamPosition{Offset: next}}
 		for _, offset := range offsets {

@@ -39,35 +39,35 @@ type pusher struct {
 type consumer struct {
 	*commands.Consumer
 	acks, nacks, extends, releases *settler
-	cut                            context.CancelFunc // cancels the settlements
-	working                        working
+	cancelSettlements              context.CancelFunc // cancels the settlements
+	inProgress                     inProgress
 	flowing                        atomic.Bool // the client has sent a FlowFrame, so it understands RevokedFrames
 }
 
 func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
 	ctx, cut := context.WithCancel(context.WithoutCancel(ctx))
-	line := func(atOnce int) *settler { return &settler{context: ctx, atOnce: atOnce} }
+	line := func(concurrency int) *settler { return &settler{context: ctx, concurrency: concurrency} }
 	// Only acks can be batched into one transaction, so 64 of them run concurrently. Other settlements run one at a
 	// time.
-	return &consumer{Consumer: opened, acks: line(64), nacks: line(1), extends: line(1), releases: line(1), cut: cut}
+	return &consumer{Consumer: opened, acks: line(64), nacks: line(1), extends: line(1), releases: line(1), cancelSettlements: cut}
 }
 
-// close waits up to settleWithin for running settlements. Messages that the client was processing are then nacked if it
+// close waits up to settleTimeout for running settlements. Messages that the client was processing are then nacked if it
 // is gone, or stay leased if the broker ended the connection. All others are released.
 func (c *consumer) close(s *session, cause error) {
-	timeout := time.AfterFunc(settleWithin, c.cut)
+	timeout := time.AfterFunc(settleTimeout, c.cancelSettlements)
 	for _, line := range []*settler{c.acks, c.nacks, c.extends, c.releases} {
 		line.finish()
 	}
 	c.abandon(c.nacks.context, s, cause)
 	timeout.Stop()
-	c.cut()
+	c.cancelSettlements()
 	c.Close()
 }
 
-// settleWithin is the timeout for pending settlements after a connection has ended. Then the remaining messages are
+// settleTimeout is the timeout for pending settlements after a connection has ended. Then the remaining messages are
 // released.
-const settleWithin = 5 * time.Second
+const settleTimeout = 5 * time.Second
 
 func (h *pusher) run(ctx context.Context, s *session) (err error) {
 	opened, err := h.queues.Consume(ctx, h.request)
@@ -87,7 +87,7 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 		deliveries, err := c.Next(ctx, s.server.config.Heartbeat)
 		switch {
 		case err != nil:
-			err = h.trouble(ctx, s, err)
+			err = h.reportTemporary(ctx, s, err)
 		case api.Duration(c.Lease()) < first.Lease, c.flowing.Load() && c.LeaseOutdated():
 			err = errShorterLease
 		case len(deliveries) == 0:
@@ -137,8 +137,8 @@ func (h *pusher) consuming(c *consumer, log eventstore.LogID) api.ConsumingFrame
 	}
 }
 
-// trouble sends a temporary error to the client, and returns any other error.
-func (h *pusher) trouble(ctx context.Context, s *session, err error) error {
+// reportTemporary sends a temporary error to the client, and returns any other error.
+func (h *pusher) reportTemporary(ctx context.Context, s *session, err error) error {
 	p, _ := api.ProblemOf(err)
 	if ctx.Err() != nil || api.CloseCodeOf(p.Code) != api.CloseNotReady {
 		return err
@@ -193,8 +193,8 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		if f.Delay != 0 {
 			return invalid("delay", "goes with a release only")
 		}
-		c.working.finish(f.Receipts)
-		return c.acks.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
+		c.inProgress.finish(f.Receipts)
+		return c.acks.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
 			result, err := c.Ack(ctx, f.Receipts)
 			return wire.Settled(result), err
 		}})
@@ -203,8 +203,8 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		if err := decode(data, &f); err != nil {
 			return err
 		}
-		c.working.finish(f.Receipts)
-		return c.releases.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
+		c.inProgress.finish(f.Receipts)
+		return c.releases.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
 			result, err := c.Snooze(ctx, f.Receipts, time.Duration(f.Delay))
 			return wire.Settled(result), err
 		}})
@@ -213,7 +213,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 	case api.FrameExtend:
 		return c.extend(ctx, s, data)
 	case api.FrameWorking:
-		return c.working.hear(data)
+		return c.inProgress.applyFrame(data)
 	case api.FrameFlow:
 		var f api.FlowFrame
 		if err := decode(data, &f); err != nil {
@@ -240,8 +240,8 @@ func (c *consumer) nack(ctx context.Context, s *session, data []byte) error {
 		ErrorClass:    f.ErrorClass,
 		Stack:         f.Stack,
 	}
-	c.working.finish(f.Receipts)
-	return c.nacks.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
+	c.inProgress.finish(f.Receipts)
+	return c.nacks.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
 		result, err := c.Nack(ctx, request)
 		return wire.Settled(result), err
 	}})
@@ -252,12 +252,12 @@ func (c *consumer) extend(ctx context.Context, s *session, data []byte) error {
 	if err := decode(data, &f); err != nil {
 		return err
 	}
-	return c.extends.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
+	return c.extends.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
 		lease, err := wire.Lease(f.Lease)
 		if err != nil {
 			return api.SettleResult{}, err
 		}
-		result, until, err := c.ExtendPrefetched(ctx, f.Receipts, lease, c.working.running())
+		result, until, err := c.ExtendPrefetched(ctx, f.Receipts, lease, c.inProgress.running())
 		return wire.Extended(result, until), err
 	}})
 }

@@ -34,7 +34,7 @@ func (h *subscriber) handOver(ctx context.Context, s *session, frame []byte) err
 	}
 	s.parts.Go(func() {
 		defer h.leaving.Add(-1)
-		if err := guard(func() error { return handOver(ctx, f.Lease, f.Offset) }); err != nil {
+		if err := recoverPanic(func() error { return handOver(ctx, f.Lease, f.Offset) }); err != nil {
 			s.server.config.Logger.Debug("commit at a handover: the next member gets the messages again", "path", s.path, "error", err)
 		}
 	})

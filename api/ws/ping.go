@@ -12,8 +12,8 @@ import (
 
 // pinger periodically checks that the client still responds. It uses a timer, which needs less memory than a goroutine.
 type pinger struct {
-	busy  atomic.Bool // the session has sent messages since the last ping
-	heard atomic.Bool // the client has sent or read data, other than the pong, since the last ping
+	busy        atomic.Bool // the session has sent messages since the last ping
+	sawActivity atomic.Bool // the client has sent or read data, other than the pong, since the last ping
 
 	mu      sync.Mutex
 	timer   *time.Timer
@@ -53,7 +53,7 @@ func (p *pinger) ping(s *session) bool {
 		return true // skip the ping: it would queue behind a blocked write, which has its own timeout
 	}
 	behind := p.busy.Swap(false)
-	p.heard.Store(false)
+	p.sawActivity.Store(false)
 	// Ping returns by itself when the connection closes. ctx only limits the wait for the pong.
 	config := s.server.config
 	ctx, cancel := context.WithTimeout(context.Background(), max(config.Pong, config.Stuck))
@@ -66,7 +66,7 @@ func (p *pinger) ping(s *session) bool {
 		}
 	}).Stop()
 	err := s.conn.Ping(ctx)
-	if err != nil && ctx.Err() != nil && !p.heard.Load() {
+	if err != nil && ctx.Err() != nil && !p.sawActivity.Load() {
 		s.end(errNoPong)
 		return false
 	}

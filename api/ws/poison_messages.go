@@ -11,10 +11,10 @@ import (
 const (
 	// maxSuspects limits the size of each of the two rotating maps in suspects.
 	maxSuspects = 1 << 16
-	// aloneFrom is the first delivery attempt on which a message suspected of crashing its consumer must be processed
+	// firstIsolatedAttempt is the first delivery attempt on which a message suspected of crashing its consumer must be processed
 	// with no other handler running. If the queue allows fewer attempts, that happens on the last one. It is 3 so that
 	// a single lost connection does not make a worker process messages one at a time.
-	aloneFrom = 3
+	firstIsolatedAttempt = 3
 )
 
 // suspects tracks possible poison messages: those held by consumers whose connections were lost. Their next deliveries
@@ -50,6 +50,6 @@ func (s *suspects) mark(deliveries []api.Delivery, maxDeliveries int) {
 		if !known {
 			handled, known = s.old[d.MessageID]
 		}
-		d.Suspect, d.Alone = known, handled && d.Attempt >= min(aloneFrom, cmp.Or(maxDeliveries, aloneFrom))
+		d.Suspect, d.Alone = known, handled && d.Attempt >= min(firstIsolatedAttempt, cmp.Or(maxDeliveries, firstIsolatedAttempt))
 	}
 }

@@ -93,7 +93,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	for session := range s.sessions {
-		session.cut()
+		session.interrupt()
 	}
 	s.mu.Unlock()
 	<-gone

@@ -50,13 +50,13 @@ type session struct {
 	path   string // URL path of the request
 	id     string // request id, for error frames
 
-	cancel  context.CancelCauseFunc
-	ending  sync.Once
-	parts   sync.WaitGroup
-	writing chan struct{} // write lock: a semaphore of size one
-	stuck   *time.Timer   // write timeout of the current frame; guarded by the write lock
-	pings   pinger
-	account budget.Account // memory reserved for the frame being read
+	cancel       context.CancelCauseFunc
+	ending       sync.Once
+	parts        sync.WaitGroup
+	writing      chan struct{} // write lock: a semaphore of size one
+	writeTimeout *time.Timer   // write timeout of the current frame; guarded by the write lock
+	pings        pinger
+	account      budget.Account // memory reserved for the frame being read
 
 	messages, bytes, received atomic.Int64
 	closed                    api.CloseCode // the close code that close has sent
@@ -105,7 +105,7 @@ func (s *session) run(ctx context.Context, h handler, done func(Summary)) {
 	defer s.server.remove(s)
 	s.parts.Go(func() { s.read(ctx, h) })
 	s.pings.start(s)
-	s.end(guard(func() error { return h.run(ctx, s) }))
+	s.end(recoverPanic(func() error { return h.run(ctx, s) }))
 	s.pings.stop(s)
 	s.parts.Wait()
 	done(Summary{
@@ -117,8 +117,8 @@ func (s *session) run(ctx context.Context, h handler, done func(Summary)) {
 	})
 }
 
-// guard converts a panic to an error, so that a bug in one session does not crash the broker.
-func guard(work func() error) (err error) {
+// recoverPanic converts a panic to an error, so that a bug in one session does not crash the broker.
+func recoverPanic(work func() error) (err error) {
 	defer func() {
 		if fault := recover(); fault != nil {
 			err = fmt.Errorf("panic: %v\n%s", fault, debug.Stack())
@@ -135,11 +135,11 @@ func (s *session) end(cause error) {
 	})
 }
 
-// cut interrupts all reads and writes.
-func (s *session) cut() { _ = s.raw.SetDeadline(time.Now()) }
+// interrupt interrupts all reads and writes.
+func (s *session) interrupt() { _ = s.raw.SetDeadline(time.Now()) }
 
-// closeWithin is the timeout for writing the last frame.
-const closeWithin = 2 * time.Second
+// closeTimeout is the timeout for writing the last frame.
+const closeTimeout = 2 * time.Second
 
 // close sends the reason to the client, and closes the connection. It takes a few seconds
 // at most.
@@ -166,7 +166,7 @@ func (s *session) remote() slog.Attr { return slog.String("remote", s.raw.Remote
 
 // writeLast writes a frame, but gives up soon if the client does not take it.
 func (s *session) writeLast(frame any) {
-	ctx, cancel := context.WithTimeout(context.Background(), closeWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	data, err := api.Marshal(frame)
 	if err != nil {
@@ -216,13 +216,13 @@ func (s *session) write(ctx context.Context, frame []byte) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	timeout := s.server.config.Stuck + time.Duration(len(frame)/slowest)*time.Second
-	if s.stuck == nil {
-		s.stuck = time.AfterFunc(timeout, func() { s.end(errTooSlow) })
+	timeout := s.server.config.Stuck + time.Duration(len(frame)/minBytesPerSecond)*time.Second
+	if s.writeTimeout == nil {
+		s.writeTimeout = time.AfterFunc(timeout, func() { s.end(errTooSlow) })
 	} else {
-		s.stuck.Reset(timeout)
+		s.writeTimeout.Reset(timeout)
 	}
-	defer s.stuck.Stop()
+	defer s.writeTimeout.Stop()
 	began := time.Now()
 	// Write without a cancellable context: on cancellation, the WebSocket library would close the connection without a
 	// close code. Use s.end to end the session instead.
@@ -230,18 +230,18 @@ func (s *session) write(ctx context.Context, frame []byte) error {
 		return fmt.Errorf("%w: %w", errGone, err)
 	}
 	s.bytes.Add(int64(len(frame)))
-	if time.Since(began) > waited {
-		s.pings.heard.Store(true)
+	if time.Since(began) > blockedWriteThreshold {
+		s.pings.sawActivity.Store(true)
 	}
 	return nil
 }
 
-// waited is the duration above which a write counts as having blocked on the client. Completing such a write shows that
+// blockedWriteThreshold is the duration above which a write counts as having blocked on the client. Completing such a write shows that
 // the client is alive.
-const waited = 50 * time.Millisecond
+const blockedWriteThreshold = 50 * time.Millisecond
 
-// slowest is the lowest accepted rate for large frames, in bytes per second.
-const slowest = 64 << 10
+// minBytesPerSecond is the lowest accepted rate for large frames, in bytes per second.
+const minBytesPerSecond = 64 << 10
 
 // read handles frames until the connection ends.
 func (s *session) read(ctx context.Context, h handler) {
@@ -249,9 +249,9 @@ func (s *session) read(ctx context.Context, h handler) {
 		// Do not pass ctx: on cancellation, the WebSocket library would close the connection without a close code.
 		kind, frame, err := s.readFrame(context.Background())
 		if err == nil {
-			s.pings.heard.Store(true)
+			s.pings.sawActivity.Store(true)
 			s.received.Add(1)
-			err = guard(func() error { return h.receive(ctx, s, kind, frame) })
+			err = recoverPanic(func() error { return h.receive(ctx, s, kind, frame) })
 		}
 		s.account.Close()
 		if err != nil {

@@ -9,8 +9,8 @@ import (
 	"leat/eventstore"
 )
 
-// settling is a settlement that a frame requests.
-type settling struct {
+// settlement is a settlement that a frame requests.
+type settlement struct {
 	id       int64
 	receipts int
 	do       func(ctx context.Context) (api.SettleResult, error)
@@ -18,11 +18,11 @@ type settling struct {
 
 // settler runs the settlements of one frame type, and responds to them in order.
 type settler struct {
-	context context.Context //nolint:containedctx // for the settlements, which may continue for a moment after the session
-	atOnce  int             // number of settlements that run at the same time
+	context     context.Context //nolint:containedctx // for the settlements, which may continue for a moment after the session
+	concurrency int             // number of settlements that run at the same time
 
 	mu       sync.Mutex
-	waiting  []settling
+	waiting  []settlement
 	receipts int // number of receipts in the queued settlements
 	working  bool
 	finished bool
@@ -33,7 +33,7 @@ type settler struct {
 const maxReceipts = 20_000
 
 // add queues a settlement. It never blocks, because the goroutine that reads frames must also read pongs.
-func (q *settler) add(ctx context.Context, s *session, one settling) error {
+func (q *settler) add(ctx context.Context, s *session, one settlement) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.finished {
@@ -59,10 +59,10 @@ func (q *settler) finish() {
 	q.idle.Wait()
 }
 
-func (q *settler) take() []settling {
+func (q *settler) take() []settlement {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := min(len(q.waiting), q.atOnce)
+	n := min(len(q.waiting), q.concurrency)
 	if n == 0 {
 		q.working = false
 		q.waiting = nil

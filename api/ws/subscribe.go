@@ -72,7 +72,7 @@ func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) e
 	}
 	leases := batch.Leases
 	for rest := batch.Messages; len(rest) > 0; {
-		n := fit(rest)
+		n := messagesPerFrame(rest)
 		next := batch.Next.Offset
 		if n < len(rest) {
 			next = rest[n-1].Offset + 1
@@ -89,8 +89,8 @@ func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) e
 // single message may be larger.
 const maxFrame = 256 << 10
 
-// fit returns how many messages fit into one frame.
-func fit(messages []*eventstore.StreamMessage) int {
+// messagesPerFrame returns how many messages fit into one frame.
+func messagesPerFrame(messages []*eventstore.StreamMessage) int {
 	size := 0
 	for i, m := range messages {
 		size += len(m.Encoded(api.EncodeStreamMessage))

@@ -25,8 +25,8 @@ const (
 	lostReason = "the consumer crashed or lost its connection while it handled the message"
 )
 
-// working has the messages that are in a consumer's handlers, as far as it has reported them.
-type working struct {
+// inProgress has the messages that are in a consumer's handlers, as far as it has reported them.
+type inProgress struct {
 	mu       sync.Mutex
 	receipts map[string]started // nil until the consumer first reports which messages it is processing
 }
@@ -37,7 +37,7 @@ type started struct {
 }
 
 // running returns a function that says how long a handler has had a message. It is nil if the client does not report that.
-func (w *working) running() func(eventstore.Receipt) time.Duration {
+func (w *inProgress) running() func(eventstore.Receipt) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.receipts == nil {
@@ -53,8 +53,8 @@ func (w *working) running() func(eventstore.Receipt) time.Duration {
 	}
 }
 
-// hear decodes a WorkingFrame, and records which messages the consumer has started and finished processing.
-func (w *working) hear(data []byte) error {
+// applyFrame decodes a WorkingFrame, and records which messages the consumer has started and finished processing.
+func (w *inProgress) applyFrame(data []byte) error {
 	var f api.WorkingFrame
 	if err := decode(data, &f); err != nil {
 		return err
@@ -81,7 +81,7 @@ func (w *working) hear(data []byte) error {
 	return nil
 }
 
-func (w *working) finish(receipts []string) {
+func (w *inProgress) finish(receipts []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.receipts) == 0 {
@@ -96,9 +96,9 @@ func (w *working) finish(receipts []string) {
 // If the broker has ended the connection, the handlers may be alive. Then the messages keep their leases, which
 // the client can extend and settle on its next connection.
 func (c *consumer) abandon(ctx context.Context, s *session, cause error) {
-	c.working.mu.Lock()
-	busy := maps.Clone(c.working.receipts)
-	c.working.mu.Unlock()
+	c.inProgress.mu.Lock()
+	busy := maps.Clone(c.inProgress.receipts)
+	c.inProgress.mu.Unlock()
 	gone := errors.Is(cause, errGone)
 	if gone && busy != nil && websocket.CloseStatus(cause) == -1 {
 		s.server.suspects.add(c.Outstanding(), false)

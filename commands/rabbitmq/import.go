@@ -36,12 +36,12 @@ type single struct {
 
 type converter struct {
 	file
-	into    string // virtual host that replaces those of the file, or ""
-	current spec.Configuration
-	made    spec.Configuration
-	holders Holders
-	links   map[string]bool
-	notes   map[string][]string
+	vhostOverride string // virtual host that replaces those of the file, or ""
+	current       spec.Configuration
+	made          spec.Configuration
+	holders       Holders
+	links         map[string]bool
+	notes         map[string][]string
 }
 
 // Convert translates a RabbitMQ definitions file into a Leat configuration. It also returns warnings about everything
@@ -60,7 +60,7 @@ func Convert(data []byte) (spec.Configuration, []string, error) {
 // settings, and existing users keep their roles. If vhost is set, everything except users and permissions is imported
 // into that virtual host. Otherwise an export of a single virtual host is imported into the host that it names.
 func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, []string, error) {
-	c := converter{into: vhost, current: current, holders: Holders{}, links: map[string]bool{}, notes: map[string][]string{}}
+	c := converter{vhostOverride: vhost, current: current, holders: Holders{}, links: map[string]bool{}, notes: map[string][]string{}}
 	if err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\uFEFF")), &c.file); err != nil {
 		if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(strings.TrimPrefix(wrong.Field, "Definitions."), "single."), "the file"), wrong.Value)
@@ -102,14 +102,14 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 	if len(c.made.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
 		c.made.Channels = nil // omit the empty section, which would delete all channels if applied with the prune option
 	}
-	return c.made, c.told(), nil
+	return c.made, c.warnings(), nil
 }
 
 // note records a warning about something that is lost or converted in the import.
 func (c *converter) note(text, about string) { c.notes[text] = append(c.notes[text], about) }
 
-// told returns one line per warning, with all the objects that it applies to.
-func (c *converter) told() (lines []string) {
+// warnings returns one line per warning, with all the objects that it applies to.
+func (c *converter) warnings() (lines []string) {
 	for _, text := range slices.Sorted(maps.Keys(c.notes)) {
 		lines = append(lines, strings.Join(slices.Compact(c.notes[text]), ", ")+": "+text)
 	}
@@ -117,11 +117,13 @@ func (c *converter) told() (lines []string) {
 }
 
 func (c *converter) address(vhost, name string, exchange bool) Address {
-	return Address{c.home(vhost), name, exchange}
+	return Address{c.targetVHost(vhost), name, exchange}
 }
 
-// home returns the virtual host to import an object into, given the one that it names, which may be empty.
-func (c *converter) home(vhost string) string { return cmp.Or(c.into, vhost, c.VHostName, "/") }
+// targetVHost returns the virtual host to import an object into, given the one that it names, which may be empty.
+func (c *converter) targetVHost(vhost string) string {
+	return cmp.Or(c.vhostOverride, vhost, c.VHostName, "/")
+}
 
 // label describes an object for use in warnings.
 func label(noun, name, vhost string) string {
@@ -179,7 +181,7 @@ func (c *converter) queue(q Resource) {
 		c.note(invalid.Name+" was left out: "+invalid.Rule, at.label())
 	}
 	for name := range s.arguments {
-		if name = strings.TrimPrefix(name, "x-"); !slices.Contains(ignored, name) {
+		if name = strings.TrimPrefix(name, "x-"); !slices.Contains(ignoredKeys, name) {
 			c.note(name+" has no equivalent", at.label())
 		}
 	}
@@ -196,7 +198,7 @@ func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
 	case len(at.Name) > eventstore.MaxLabel || !eventstore.IsName(name) || !eventstore.IsName(at.VHost):
 		c.note("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.noun(), name))
 		return
-	case !eventstore.IsName(at.plain()):
+	case !eventstore.IsName(at.preferredName()):
 		c.note("is the channel "+name+", because a channel cannot have its usual name", at.label())
 	case name == at.Qualified():
 		c.note("is the channel "+name+", because its usual name is taken", at.label())

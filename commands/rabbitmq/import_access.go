@@ -31,14 +31,14 @@ func (c *converter) vhosts() {
 // singleVHost imports the virtual host's own settings from an export of a single virtual host. If that host already
 // exists, it keeps its default queue type.
 func (c *converter) singleVHost() {
-	name, kind := c.home(""), c.VHostMetadata.DefaultQueueType
+	name, kind := c.targetVHost(""), c.VHostMetadata.DefaultQueueType
 	if _, declared := c.current.VHosts[name]; !declared && (kind == quorum || kind == stream) {
 		c.defaultQueueType(name, kind)
 	}
 	c.limits(c.VHostLimits, "vhost "+name)
 	homeless := slices.ContainsFunc(slices.Concat(c.Queues, c.Exchanges), func(r Resource) bool { return r.VHost == "" }) ||
 		slices.ContainsFunc(c.Policies, func(p PolicyDefinition) bool { return p.VHost == "" })
-	if homeless && c.into == "" && c.VHostName == "" {
+	if homeless && c.vhostOverride == "" && c.VHostName == "" {
 		c.note("go into /, where their policies apply to all queues; choose another with --vhost, or in the path of the request",
 			"definitions without a virtual host")
 	}
@@ -76,7 +76,7 @@ func (c *converter) policies() {
 		if _, invalid := newPolicy(p.Name, made); invalid != nil {
 			c.note("was left out: "+invalid.Error(), about)
 		} else {
-			c.vhost(c.home(p.VHost)).Policies[p.Name] = made
+			c.vhost(c.targetVHost(p.VHost)).Policies[p.Name] = made
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (c *converter) permission(p PermissionDefinition) {
 			patterns[op] = ""
 		}
 	}
-	c.vhost(c.home(p.VHost)).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
+	c.vhost(c.targetVHost(p.VHost)).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
 }
 
 // withoutTopics narrows a permission pattern to exclude the exchanges on which a RabbitMQ topic permission restricts

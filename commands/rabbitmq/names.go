@@ -46,17 +46,17 @@ func (a Address) noun() string {
 // String names the address as RabbitMQ's errors do.
 func (a Address) String() string { return a.noun() + " '" + a.Name + "' in vhost '" + a.VHost + "'" }
 
-// plain is the preferred name of the channel. Other addresses may have the same one.
-func (a Address) plain() string {
+// preferredName is the preferred name of the channel. Other addresses may have the same one.
+func (a Address) preferredName() string {
 	if a.Exchange {
 		return Prefix(a.VHost) + a.Name + ExchangeSuffix
 	}
 	return Prefix(a.VHost) + a.Name
 }
 
-// escaped is added to the suffix of a qualified channel name to show that the name is percent-encoded.
+// escapedMarker is added to the suffix of a qualified channel name to show that the name is percent-encoded.
 // leat_core.hold_amqp_queue relies on the same format.
-const escaped = "-escaped"
+const escapedMarker = "-escaped"
 
 func (a Address) qualifier(form string) string {
 	if Prefix(a.VHost) == "" {
@@ -71,7 +71,7 @@ func (a Address) Qualified() string {
 	if name := Prefix(a.VHost) + a.Name + a.qualifier(""); eventstore.IsName(name) {
 		return name
 	}
-	return Prefix(a.VHost) + strings.ReplaceAll(url.QueryEscape(a.Name), "+", "%20") + a.qualifier(escaped)
+	return Prefix(a.VHost) + strings.ReplaceAll(url.QueryEscape(a.Name), "+", "%20") + a.qualifier(escapedMarker)
 }
 
 // StripName removes line feeds and carriage returns, as RabbitMQ does where it declares, binds or deletes something.
@@ -81,7 +81,7 @@ var lineBreaks = strings.NewReplacer("\n", "", "\r", "")
 
 // Candidates returns the names that the channel may have, in the order of lookup.
 func (a Address) Candidates() []string {
-	names := []string{a.Qualified(), a.plain()}
+	names := []string{a.Qualified(), a.preferredName()}
 	if a.Exchange { // an exchange declared outside AMQP has no suffix
 		names = append(names, Prefix(a.VHost)+a.Name)
 	}
@@ -90,7 +90,7 @@ func (a Address) Candidates() []string {
 
 // Rivals returns the other virtual hosts that, if declared, take precedence for the channel's preferred name.
 func (a Address) Rivals() (vhosts []string) {
-	plain := a.plain()
+	plain := a.preferredName()
 	for i := len(Prefix(a.VHost)); i < len(plain); i++ {
 		if plain[i] == '.' && Prefix(plain[:i]) != "" {
 			vhosts = append(vhosts, plain[:i])
@@ -103,7 +103,7 @@ func (a Address) Rivals() (vhosts []string) {
 func AddressOf(vhost, channel string, exchange bool) Address {
 	a := Address{VHost: vhost, Name: channel, Exchange: exchange}
 	if strings.Contains(channel, ".@") {
-		if text, found := strings.CutSuffix(channel, a.qualifier(escaped)); found {
+		if text, found := strings.CutSuffix(channel, a.qualifier(escapedMarker)); found {
 			name, err := url.PathUnescape(strings.TrimPrefix(text, Prefix(vhost)))
 			if at := (Address{vhost, name, exchange}); err == nil && at.Qualified() == channel {
 				return at
@@ -178,7 +178,7 @@ func (h Holders) Resolve(a Address) (channel string, exists bool) {
 			return name, true
 		}
 	}
-	plain := a.plain()
+	plain := a.preferredName()
 	_, taken := h[plain]
 	_, moved := h[a.Qualified()]
 	taken = taken || slices.ContainsFunc(a.Rivals(), func(vhost string) bool { return h[reservation(vhost)].VHost != "" })

@@ -17,8 +17,8 @@ import (
 var policyKeys = strings.Fields(`alternate-exchange consumer-timeout dead-letter-exchange dead-letter-routing-key delivery-limit expires
 	max-age max-length max-length-bytes message-ttl overflow`)
 
-// ignored are arguments and policy keys about how RabbitMQ stores and replicates a queue.
-var ignored = strings.Fields(`queue-mode queue-version queue-master-locator queue-leader-locator quorum-initial-group-size
+// ignoredKeys are arguments and policy keys about how RabbitMQ stores and replicates a queue.
+var ignoredKeys = strings.Fields(`queue-mode queue-version queue-master-locator queue-leader-locator quorum-initial-group-size
 	quorum-target-group-size target-group-size initial-cluster-size stream-max-segment-size-bytes stream-filter-size-bytes
 	max-in-memory-length max-in-memory-bytes ha-mode ha-params ha-sync-mode ha-sync-batch-size ha-promote-on-shutdown
 	ha-promote-on-failure dead-letter-strategy`)
@@ -53,7 +53,7 @@ func newPolicy(name string, s spec.VHostPolicy) (p policy, invalid *ArgumentErro
 func policyEntryError(key string, value any) string {
 	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // placeholders, since either dead-letter argument may be invalid without the other
 	switch {
-	case slices.Contains(ignored, key):
+	case slices.Contains(ignoredKeys, key):
 		return ""
 	case !slices.Contains(policyKeys, key):
 		return "is not supported"

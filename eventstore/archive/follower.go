@@ -20,16 +20,16 @@ import (
 // Follower archives a log continuously, as leat serve --archive does. The Followers of several brokers take turns by the
 // archive's lock. Unlike Write, a run reads and writes only what is new. Only Check is safe for concurrent use.
 type Follower struct {
-	pool     *pgxpool.Pool
-	source   ErasingSource
-	dir      storage.Store
-	interval time.Duration
-	former   string // the previous location, which the database keeps until a run finds the archive in dir
+	pool             *pgxpool.Pool
+	source           ErasingSource
+	dir              storage.Store
+	interval         time.Duration
+	previousLocation string // the previous location, which the database keeps until a run finds the archive in dir
 
-	manifest layout.Manifest // the manifest after the last run
-	sound    bool            // the last run succeeded
-	guard    guard
-	checker  checker
+	manifest         layout.Manifest // the manifest after the last run
+	lastRunSucceeded bool            // the last run succeeded
+	guard            ownerGuard
+	checker          checker
 }
 
 // Locate returns the normal form of an archive's location. It checks the settings of a bucket, but makes no request.
@@ -64,9 +64,9 @@ func Follow(ctx context.Context, pool *pgxpool.Pool, source ErasingSource, locat
 	if err != nil {
 		return nil, err
 	}
-	f := &Follower{pool: pool, source: source, dir: dir, interval: interval, guard: guard{from: source, db: new(Database)}}
+	f := &Follower{pool: pool, source: source, dir: dir, interval: interval, guard: ownerGuard{from: source, db: new(Database)}}
 	f.checker.guard.from = source
-	if err := pool.QueryRow(ctx, enrollSQL, location, interval, false).Scan(&f.former); err != nil {
+	if err := pool.QueryRow(ctx, enrollSQL, location, interval, false).Scan(&f.previousLocation); err != nil {
 		return nil, fmt.Errorf("begin to archive to %s: %w", location, eventstore.FromPg(err))
 	}
 	return f, nil
@@ -101,10 +101,10 @@ func (f *Follower) Run(ctx context.Context) error {
 		_, err = f.check(ctx, false)
 		return err
 	}
-	f.manifest, f.sound, f.guard.agreed = layout.Manifest{}, false, ""
+	f.manifest, f.lastRunSucceeded, f.guard.matchedDigest = layout.Manifest{}, false, ""
 	location, failure := dir.String(), err.Error()
-	if err = fmt.Errorf("archive to %s: %w", dir, err); f.former != "" {
-		location, failure = f.former, err.Error()
+	if err = fmt.Errorf("archive to %s: %w", dir, err); f.previousLocation != "" {
+		location, failure = f.previousLocation, err.Error()
 	}
 	if ctx.Err() == nil {
 		_, _ = f.pool.Exec(ctx, failedSQL, location, failure) // the caller reports the error in any case
@@ -199,7 +199,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		return err
 	}
 	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.Last(), len(m.Files), m.Erased)
-	f.sound, f.guard.agreed = err == nil, m.Digest()
+	f.lastRunSucceeded, f.guard.matchedDigest = err == nil, m.Digest()
 	return eventstore.FromPg(err)
 }
 
@@ -254,7 +254,7 @@ func (f *Follower) resume(ctx context.Context, dir storage.Store, before progres
 	if err := f.guard.claim(ctx, dir, m); err != nil {
 		return found, err
 	}
-	if m.Folds = true; !f.sound || before.unfinished || erasing {
+	if m.Folds = true; !f.lastRunSucceeded || before.unfinished || erasing {
 		found, err = writer.Sweep(ctx, m, f.source, dir)
 	} else {
 		err = m.Fence(dir, false)

@@ -27,7 +27,7 @@ const (
 type checker struct {
 	sync.Mutex
 	manifest layout.Manifest
-	guard    guard
+	guard    ownerGuard
 }
 
 const checksDueSQL = `-- archive.checksDue

@@ -34,27 +34,27 @@ type identified interface {
 
 var errForeign = errors.New("belongs to another database")
 
-// foreign returns the refusal to write to an archive, with the operator's options.
-func foreign(dir storage.Store, why, takeover string) error {
+// foreignArchiveError returns the refusal to write to an archive, with the operator's options.
+func foreignArchiveError(dir storage.Store, why, takeover string) error {
 	return fmt.Errorf("%s %w: %s. Archive to a new location, or %s. To erase in this log what the archive records as erased, "+
 		"run leat erase --archive %[1]s, first with --dry-run", dir, errForeign, why, takeover)
 }
 
-// guard decides whether a database may write to an archive. The manifest has to name the database as its owner. A
+// ownerGuard decides whether a database may write to an archive. The manifest has to name the database as its owner. A
 // block-level clone has the ID of its original, so the log also has to agree with the files.
-type guard struct {
+type ownerGuard struct {
 	from     Source
 	db       *Database // nil if the source does not know it
 	erasing  bool      // admit a closed archive too
 	existing bool      // do not create an archive
 	force    bool      // take the archive over
 
-	agreed string // digest of the last manifest that agreed with the log
-	closed bool   // the log cannot continue that manifest
+	matchedDigest string // digest of the last manifest that agreed with the log
+	closed        bool   // the log cannot continue that manifest
 }
 
 // admit returns the archive's owner from now on, or an error unless that is the guard's database. It writes nothing.
-func (g *guard) admit(ctx context.Context, dir storage.Store, m *layout.Manifest) (layout.Owner, error) {
+func (g *ownerGuard) admit(ctx context.Context, dir storage.Store, m *layout.Manifest) (layout.Owner, error) {
 	if source, ok := g.from.(identified); ok && g.db == nil {
 		db, err := source.Database(ctx)
 		if err != nil {
@@ -74,9 +74,9 @@ func (g *guard) admit(ctx context.Context, dir storage.Store, m *layout.Manifest
 	case len(m.Files) == 0, next.Database == "" && m.Last() >= db.Forked:
 		next = layout.Owner{Database: db.ID, Since: db.Now.UTC()}
 	case db.Forked > 0:
-		return next, foreign(dir, "this one is a copy, and only reads it", "run leat archive --takeover if this database replaces the original")
+		return next, foreignArchiveError(dir, "this one is a copy, and only reads it", "run leat archive --takeover if this database replaces the original")
 	default:
-		return next, foreign(dir, "it is the archive of another log, or of another copy of this log", "take it over with leat archive --takeover --to "+dir.String())
+		return next, foreignArchiveError(dir, "it is the archive of another log, or of another copy of this log", "take it over with leat archive --takeover --to "+dir.String())
 	}
 	if next.Database == "" {
 		next = layout.Owner{}
@@ -85,7 +85,7 @@ func (g *guard) admit(ctx context.Context, dir storage.Store, m *layout.Manifest
 }
 
 // claim is admit for the holder of the archive's lock. It records a new owner in the manifest.
-func (g *guard) claim(ctx context.Context, dir storage.Store, m *layout.Manifest) error {
+func (g *ownerGuard) claim(ctx context.Context, dir storage.Store, m *layout.Manifest) error {
 	next, err := g.admit(ctx, dir, m)
 	if err != nil || next == m.Owner {
 		return err
@@ -98,8 +98,8 @@ func (g *guard) claim(ctx context.Context, dir storage.Store, m *layout.Manifest
 
 // compare returns an error if the archive has events or erasures that the log lacks. confirmed means that an operator has
 // accepted such events, so that an erasure may rewrite their files.
-func (g *guard) compare(ctx context.Context, dir storage.Store, m *layout.Manifest, confirmed bool) error {
-	if len(m.Files) == 0 || g.agreed == m.Digest() {
+func (g *ownerGuard) compare(ctx context.Context, dir storage.Store, m *layout.Manifest, confirmed bool) error {
+	if len(m.Files) == 0 || g.matchedDigest == m.Digest() {
 		return nil
 	}
 	page, err := g.from.Verify(ctx, m.End())
@@ -119,11 +119,11 @@ func (g *guard) compare(ctx context.Context, dir storage.Store, m *layout.Manife
 		err = checkErasures(ctx, w)
 	}
 	if err == nil && diverged && (!g.erasing || !confirmed) {
-		err = foreign(dir, "the log does not continue this archive, which has events of another log, of a clone, or from before a restore",
+		err = foreignArchiveError(dir, "the log does not continue this archive, which has events of another log, of a clone, or from before a restore",
 			"run leat archive --takeover --to "+dir.String()+" if you only want to erase in it")
 	}
 	if err == nil {
-		g.agreed = m.Digest()
+		g.matchedDigest = m.Digest()
 	}
 	return err
 }
@@ -141,7 +141,7 @@ func checkErasures(ctx context.Context, w *erase.Session) error {
 	}
 	found, err := revivedIn(ctx, erased, log)
 	if err == nil && found.Intact > 0 {
-		err = foreign(w.Dir, fmt.Sprintf("it has erased %d messages there that this log still has", found.Intact), "erase them here too")
+		err = foreignArchiveError(w.Dir, fmt.Sprintf("it has erased %d messages there that this log still has", found.Intact), "erase them here too")
 	}
 	return err
 }
@@ -149,7 +149,7 @@ func checkErasures(ctx context.Context, w *erase.Session) error {
 // TakeOver makes the source's database the owner of one archive of its log, which the former owner loses. If the archive
 // has events that the log lacks, the database can then erase in it, but not append to it.
 func TakeOver(ctx context.Context, from Source, location string) error {
-	g := &guard{from: from, erasing: true, force: true, existing: true}
+	g := &ownerGuard{from: from, erasing: true, force: true, existing: true}
 	return g.edit(ctx, location, func(storage.Store, *layout.Manifest) error { return nil })
 }
 
@@ -181,19 +181,19 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return eventstore.FromPg(err)
 	}
-	moving := f.former != "" && location == f.former
+	moving := f.previousLocation != "" && location == f.previousLocation
 	if !moving && location != dir.String() { // a broker with a different --archive setting has started meanwhile
-		f.former = ""
+		f.previousLocation = ""
 		return nil
 	}
 	if f.manifest, err = f.manifest.Refresh(dir); err != nil {
 		return err
 	}
 	if !moving {
-		f.former, err = "", f.manifest.CheckEnd(archivedTo)
+		f.previousLocation, err = "", f.manifest.CheckEnd(archivedTo)
 	} else if len(f.manifest.Files) == 0 && restored <= archivedTo && !f.lostFormer(ctx) { // probably a mistyped location
 		err = fmt.Errorf("there is no archive here, and the log already has one in %s: correct --archive, copy the archive here, "+
-			"or start a broker once with --archive off to give up the former one", f.former)
+			"or start a broker once with --archive off to give up the former one", f.previousLocation)
 	}
 	if err == nil {
 		_, err = f.guard.admit(ctx, dir, &f.manifest)
@@ -206,7 +206,7 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 		if _, err := f.pool.Exec(ctx, enrollSQL, dir.String(), f.interval, true); err != nil {
 			return eventstore.FromPg(err)
 		}
-		f.former = ""
+		f.previousLocation = ""
 	}
 	_, failure := f.pool.Exec(ctx, ownSQL, dir.String(), waits, copied)
 	return errors.Join(err, eventstore.FromPg(failure))
@@ -215,7 +215,7 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 // lostFormer reports whether another database has written to the former archive, so that this one needs a new location.
 func (f *Follower) lostFormer(ctx context.Context) bool {
 	var m layout.Manifest
-	dir, err := storage.At(ctx, f.former)
+	dir, err := storage.At(ctx, f.previousLocation)
 	if err == nil {
 		m, err = layout.ReadManifest(dir)
 	}
@@ -226,7 +226,7 @@ func (f *Follower) lostFormer(ctx context.Context) bool {
 }
 
 // probe checks that the guard admits its database, and that the archive is writable. It reports whether the archive is closed.
-func (g *guard) probe(ctx context.Context, dir storage.Store, m *layout.Manifest) (closed bool, err error) {
+func (g *ownerGuard) probe(ctx context.Context, dir storage.Store, m *layout.Manifest) (closed bool, err error) {
 	if _, err := g.admit(ctx, dir, m); err != nil {
 		return false, err
 	}
@@ -244,10 +244,10 @@ func (g *guard) probe(ctx context.Context, dir storage.Store, m *layout.Manifest
 
 // edit locks an archive for writing, and calls change. from may be nil.
 func edit(ctx context.Context, from Source, location string, change func(dir storage.Store, m *layout.Manifest) error) error {
-	return (&guard{from: from}).edit(ctx, location, change)
+	return (&ownerGuard{from: from}).edit(ctx, location, change)
 }
 
-func (g *guard) edit(ctx context.Context, location string, change func(dir storage.Store, m *layout.Manifest) error) (err error) {
+func (g *ownerGuard) edit(ctx context.Context, location string, change func(dir storage.Store, m *layout.Manifest) error) (err error) {
 	var m layout.Manifest
 	dir, err := storage.At(ctx, location)
 	if err == nil {

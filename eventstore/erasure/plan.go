@@ -52,7 +52,7 @@ type planner struct {
 	places     map[Place]*Message
 	files      map[string]bool
 	edits      []Edit
-	same       map[string]int // index of each distinct edit, ignoring which events it applies to
+	editIndex  map[string]int // index of each distinct edit, ignoring which events it applies to
 	renames    map[Rename]bool
 	sealed     map[string]bool
 }
@@ -72,7 +72,7 @@ func (s *Subject) Names() []string {
 func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	p := &planner{
 		Subject: s, pseudonyms: pseudonyms, keys: s.Keys(), sealedKeys: s.SealedKeys(), places: map[Place]*Message{},
-		files: s.schedules.files(s), same: map[string]int{}, renames: map[Rename]bool{}, sealed: map[string]bool{},
+		files: s.schedules.files(s), editIndex: map[string]int{}, renames: map[Rename]bool{}, sealed: map[string]bool{},
 	}
 	for _, m := range s.Messages() {
 		if m.Offset >= 0 {
@@ -143,9 +143,9 @@ func (p *planner) edit(e *event, field string, edits ...Edit) bool {
 	}
 	for _, d := range edits {
 		id := fmt.Sprintf("%s %q %s %v %d", d.Op, d.Path, d.Value, d.Indexes, d.Size)
-		i, known := p.same[id]
+		i, known := p.editIndex[id]
 		if !known {
-			i, p.same[id], p.edits = len(p.edits), len(p.edits), append(p.edits, d)
+			i, p.editIndex[id], p.edits = len(p.edits), len(p.edits), append(p.edits, d)
 		}
 		p.edits[i].Events = append(p.edits[i].Events, e.position)
 	}
@@ -176,7 +176,7 @@ func (p *planner) published(e *event) {
 			p.edit(e, fieldKeys, remove("keyVersion"))
 		}
 	}
-	if e.typed {
+	if e.hasContentType {
 		p.edit(e, fieldTypes, Edit{Op: OpContentType})
 	}
 	if id := text(at(e.data, "dedupId")); id != "" && p.edit(e, fieldDedup, remove("dedupId")) {
@@ -221,12 +221,12 @@ func (p *planner) indexed(e *event) {
 	}
 }
 
-// stopped matches the reason that leat_core.count_failure records when it pauses a point.
-var stopped = regexp.MustCompile(`^offset (\d+) failed[^:]*: `)
+// stoppedReason matches the reason that leat_core.count_failure records when it pauses a point.
+var stoppedReason = regexp.MustCompile(`^offset (\d+) failed[^:]*: `)
 
 func (p *planner) paused(e *event, channel string, path ...string) {
 	was := text(at(e.data, path...))
-	m := stopped.FindStringSubmatch(was)
+	m := stoppedReason.FindStringSubmatch(was)
 	if m == nil || p.places[Place{channel, number(m[1])}] == nil || was == m[0]+erasedText {
 		return
 	}
@@ -260,8 +260,8 @@ func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	}
 }
 
-// forgets reports whether a routing key must be removed from circuits and stream versions.
-func (p *planner) forgets(k Key) bool {
+// mustForgetKey reports whether a routing key must be removed from circuits and stream versions.
+func (p *planner) mustForgetKey(k Key) bool {
 	if !p.keys[k] && !p.selection.SelectsKey(k) {
 		return false
 	}
@@ -273,7 +273,7 @@ func (p *planner) forgets(k Key) bool {
 
 func (p *planner) forgetKeys(e *event) {
 	p.eachKey(e, func(k Key, edits ...Edit) {
-		if p.forgets(k) {
+		if p.mustForgetKey(k) {
 			p.edit(e, fieldKeys, edits...)
 		}
 	})
@@ -281,7 +281,7 @@ func (p *planner) forgetKeys(e *event) {
 		names := namesOf(at(e.data, "keyVersions", id))
 		d := Edit{Op: OpMembers, Path: []string{"keyVersions", id}, Size: len(names)}
 		for i, name := range names {
-			if p.forgets(Key{p.channel(id), name}) {
+			if p.mustForgetKey(Key{p.channel(id), name}) {
 				d.Indexes = append(d.Indexes, i)
 			}
 		}

@@ -60,13 +60,13 @@ func ParseHeaders(object json.RawMessage) (wanted Headers) {
 	members := decode(object)
 	for _, name := range namesOf(members) {
 		value := at(members, name)
-		wanted = append(wanted, [2]map[string]any{{name: value}, {name: respell(value)}})
+		wanted = append(wanted, [2]map[string]any{{name: value}, {name: swapScalarTypes(value)}})
 	}
 	return wanted
 }
 
-// respell turns numbers and booleans into strings, and such strings back.
-func respell(value any) any {
+// swapScalarTypes turns numbers and booleans into strings, and such strings back.
+func swapScalarTypes(value any) any {
 	switch v := value.(type) {
 	case json.Number:
 		return v.String()

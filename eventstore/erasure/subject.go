@@ -42,9 +42,9 @@ type event struct {
 	data     any
 	sealed   bool
 
-	ids, origins []eventstore.MessageID
-	typed        bool // the event has a content type
-	overlaid     bool // the event's message copies add headers to those of their originals
+	ids, origins   []eventstore.MessageID
+	hasContentType bool // the event has a content type
+	overlaid       bool // the event's message copies add headers to those of their originals
 }
 
 // Subject collects all data that belongs to the messages of an erasure. Feed it the messages' own events before the
@@ -181,7 +181,7 @@ func (s *Subject) learnMessages(e *wire.Event, kept *event) {
 	versions := at(kept.data, "keyVersions")
 	if kept.kind == eventstore.MessagePublished {
 		kept.origins, versions = kept.ids, []any{at(kept.data, "keyVersion")}
-		kept.typed = e.ContentType != "" && e.ContentType != wire.ContentJSON
+		kept.hasContentType = e.ContentType != "" && e.ContentType != wire.ContentJSON
 		if name := text(at(decode(e.Headers), scheduleHeader)); name != "" {
 			s.schedules.runs[e.Position] = name
 		}

@@ -66,7 +66,7 @@ func (s *Subject) traceState(t *Traces, e *event) {
 		t.Topics |= topicSchedules
 	}
 	_, configured := configurationOf(e) // any configuration may need an edit, as it lists the digests of earlier files
-	paused := func(point any) bool { return stopped.MatchString(text(at(point, "paused"))) }
+	paused := func(point any) bool { return stoppedReason.MatchString(text(at(point, "paused"))) }
 	for topic, has := range map[uint]bool{
 		topicSchedules: configured || e.kind == eventstore.ScheduleDeclared,
 		topicChannels:  len(rowsOf(e, "channels")) > 0,

@@ -38,7 +38,7 @@ func directLine(parts []part) (relatives int, missing []domain.MessageID) {
 			}
 		}
 	}
-	ancestors, descendants := up.reach(parts[0].proof.MessageID), down.reach(parts[0].proof.MessageID)
+	ancestors, descendants := up.reachable(parts[0].proof.MessageID), down.reachable(parts[0].proof.MessageID)
 	others := map[domain.MessageID]bool{} // a set, because a message with very many copies may appear in several proofs
 	for _, p := range parts {
 		if slices.ContainsFunc(p.messages, func(m VerifiedMessage) bool { return ancestors[m.MessageID] || descendants[m.MessageID] }) {
@@ -62,8 +62,8 @@ func directLine(parts []part) (relatives int, missing []domain.MessageID) {
 // edges is an adjacency list of messages.
 type edges map[domain.MessageID][]domain.MessageID
 
-// reach returns a message and all messages reachable from it.
-func (e edges) reach(id domain.MessageID) map[domain.MessageID]bool {
+// reachable returns a message and all messages reachable from it.
+func (e edges) reachable(id domain.MessageID) map[domain.MessageID]bool {
 	reached := map[domain.MessageID]bool{}
 	for next := []domain.MessageID{id}; len(next) > 0; next = next[1:] {
 		if !reached[next[0]] {

@@ -29,16 +29,16 @@ type Config struct {
 	// settings.
 	Pool *pgxpool.Config
 
-	pins     settings
-	sized    bool                     // the URL has pool_max_conns
-	prepares bool                     // the URL asks for named prepared statements, even through a pooler
-	preamble atomic.Pointer[preamble] // nil until a pooler is detected
+	pins        settings
+	hasPoolSize bool                     // the URL has pool_max_conns
+	prepares    bool                     // the URL asks for named prepared statements, even through a pooler
+	preamble    atomic.Pointer[preamble] // nil until a pooler is detected
 
 	timeout timeout
 	probing sync.Mutex
 
-	writes    bool     // connections must go to a primary
-	primaries sync.Map // tracks the current primary for each list of hosts; see primaryOf
+	needsPrimary bool     // connections must go to a primary
+	primaries    sync.Map // tracks the current primary for each list of hosts; see primaryOf
 }
 
 // Parse reads a URL or a keyword/value string, which may have the parameters of pgx and its pool. Of several hosts, it
@@ -46,7 +46,7 @@ type Config struct {
 func Parse(url string) (*Config, error) {
 	c, err := ParseStandby(url)
 	if err == nil {
-		c.writes = true
+		c.needsPrimary = true
 		Writable(&c.Pool.ConnConfig.Config)
 	}
 	return c, err
@@ -60,7 +60,7 @@ func ParseStandby(url string) (*Config, error) {
 	}
 	pool, conn := c.Pool, &c.Pool.ConnConfig.Config
 	pool.MaxConns = max(pool.MaxConns, minPool)
-	if !c.sized {
+	if !c.hasPoolSize {
 		pool.MaxConns = max(pool.MaxConns, defaultPool)
 	}
 	// Connections that were opened together must not expire together: each new session has to plan the functions again.
@@ -93,12 +93,12 @@ func parse(url string) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	if misread(raw) {
+	if mayLeakPassword(raw) {
 		return nil, errMalformed
 	}
 	c := &Config{
-		sized:    raw.RuntimeParams["pool_max_conns"] != "",
-		prepares: raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
+		hasPoolSize: raw.RuntimeParams["pool_max_conns"] != "",
+		prepares:    raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
 
 		timeout: defaultTimeout,
 	}

@@ -21,7 +21,7 @@ const (
 //   - A host that dies silently is detected within seconds rather than minutes.
 //   - A session is closed if it can no longer write, or if a commit was not replicated as required.
 func Survive(config *pgconn.Config) {
-	config.OnPgError, config.OnNotice = keep, closeIfUnreplicated
+	config.OnPgError, config.OnNotice = isReusable, closeIfUnreplicated
 	if config.ConnectTimeout == 0 {
 		config.ConnectTimeout = defaultConnectTimeout
 	}
@@ -46,9 +46,9 @@ func Recovering(pg *pgconn.PgError) bool {
 	return pg.Code == "0A000" && pg.Routine == "get_relation_info"
 }
 
-// keep reports whether a session is still usable after an error. It is not after a fatal error, or if the server is
+// isReusable reports whether a session is still usable after an error. It is not after a fatal error, or if the server is
 // read-only or in recovery. Otherwise the pool would keep its connections to the old primary after a failover.
-func keep(_ *pgconn.PgConn, err *pgconn.PgError) bool {
+func isReusable(_ *pgconn.PgConn, err *pgconn.PgError) bool {
 	return err.SeverityUnlocalized != "FATAL" && err.Code != "25006" && !Recovering(err)
 }
 

@@ -78,7 +78,7 @@ func (c *Config) Fit(ctx context.Context) (*Limit, error) {
 		return nil, fmt.Errorf("read connection limits: %w", err)
 	}
 	room := limit.Free - BesidePool
-	if !c.sized {
+	if !c.hasPoolSize {
 		room /= 2
 	}
 	if room >= c.Pool.MaxConns {

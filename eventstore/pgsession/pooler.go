@@ -38,8 +38,8 @@ func (c *Config) setPreamble(pins settings) (err error) {
 	return nil
 }
 
-// header is the size of a protocol message's type and length. The length counts itself, but not the type.
-const header = 5
+// headerSize is the size of a protocol message's type and length. The length counts itself, but not the type.
+const headerSize = 5
 
 // vacuum matches VACUUM statements. No settings are prepended to them, because they cannot share a transaction with
 // other statements.
@@ -71,8 +71,8 @@ func (w *pooledWire) Write(request []byte) (int, error) {
 	}
 	p, out := w.preamble.Load(), request
 	switch kind := request[0]; {
-	case kind == 'Q' && !vacuum.Match(request[header:]): // a Query message (simple protocol)
-		out = slices.Concat(request[:header], []byte(p.simple), request[header:])
+	case kind == 'Q' && !vacuum.Match(request[headerSize:]): // a Query message (simple protocol)
+		out = slices.Concat(request[:headerSize], []byte(p.simple), request[headerSize:])
 		binary.BigEndian.PutUint32(out[1:], binary.BigEndian.Uint32(request[1:])+uint32(len(p.simple)))
 		w.pending.Store(p.statements)
 	case kind == 'P', kind == 'B': // a Parse or Bind message (extended protocol)
@@ -103,18 +103,18 @@ func (w *pooledWire) Read(into []byte) (n int, err error) {
 
 // next classifies the next message without consuming it.
 func (w *pooledWire) next() error {
-	head, err := w.r.Peek(header)
+	head, err := w.r.Peek(headerSize)
 	if err != nil {
 		return err
 	}
 	w.hidden = false
 	switch head[0] {
 	case 'Z': // ReadyForQuery; after an error, the server skips the remaining injected statements
-		if head, err = w.r.Peek(header + 1); err != nil {
+		if head, err = w.r.Peek(headerSize + 1); err != nil {
 			return err
 		}
 		w.pending.Store(0)
-		w.idle.Store(head[header] == 'I')
+		w.idle.Store(head[headerSize] == 'I')
 	case '1', '2', 'D': // a ParseComplete, BindComplete or DataRow message
 		w.hidden = w.pending.Load() > 0
 	case 'C': // a CommandComplete message

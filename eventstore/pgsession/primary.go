@@ -27,8 +27,8 @@ func endpoints(config *pgconn.Config) []endpoint {
 	return slices.Compact(all)
 }
 
-// place is the host and address at which a connection reached its server.
-type place struct {
+// serverAddress is the host and address at which a connection reached its server.
+type serverAddress struct {
 	endpoint
 	ip string // that the host resolved to; "" for a Unix socket
 }
@@ -37,10 +37,10 @@ type place struct {
 // acknowledge packets. So the only sign that it was replaced is a new connection that reaches another primary.
 type primary struct {
 	mu      sync.Mutex
-	started string    // the start time of the server, which identifies it
-	since   time.Time // when a connection first reached the current primary
-	place   place     // host and address of the latest connection to the primary
-	links   []*link   // connections to the current primary and to earlier ones
+	started string        // the start time of the server, which identifies it
+	since   time.Time     // when a connection first reached the current primary
+	address serverAddress // host and address of the latest connection to the primary
+	links   []*link       // connections to the current primary and to earlier ones
 }
 
 // primaryOf returns the record that tracks the current primary among a connection's hosts. There is one per host list,
@@ -52,12 +52,12 @@ func (c *Config) primaryOf(config *pgconn.Config) *primary {
 
 // link is one connection with its sockets, which include those of its cancel requests.
 type link struct {
-	began    time.Time
-	sever    context.CancelFunc // closes the sockets, and refuses new ones
-	replaced atomic.Bool        // the connection was closed because another server has become the primary
-	open     atomic.Bool        // the connection is established, and the fields below no longer change
+	began        time.Time
+	closeSockets context.CancelFunc // closes the sockets, and refuses new ones
+	replaced     atomic.Bool        // the connection was closed because another server has become the primary
+	open         atomic.Bool        // the connection is established, and the fields below no longer change
 
-	place   place
+	address serverAddress
 	session session
 	closed  <-chan struct{}
 }
@@ -65,11 +65,11 @@ type link struct {
 // followPrimary makes a new connection try the last known primary first, and records which server it reaches.
 func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func(*pgconn.PgConn, session)) {
 	alive, sever := context.WithCancel(context.Background())
-	l = &link{began: time.Now(), sever: sever}
+	l = &link{began: time.Now(), closeSockets: sever}
 	known, hosts := c.primaryOf(config), endpoints(config)
-	var last place
-	if c.writes { // only writers try the last primary first; replica connections keep the URL's order
-		last = known.lastPlace()
+	var last serverAddress
+	if c.needsPrimary { // only writers try the last primary first; replica connections keep the URL's order
+		last = known.lastAddress()
 		tryFirst(config, last.endpoint)
 	}
 	resolved := map[string][]string{}
@@ -86,7 +86,7 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 		case alive.Err() != nil:
 			return nil, errReplaced
 		case !l.open.Load():
-			l.place = placeOf(address, hosts, resolved)
+			l.address = serverAddressOf(address, hosts, resolved)
 		case len(hosts) > 1:
 			time.AfterFunc(defaultConnectTimeout, func() { c.checkCancel(l) })
 		}
@@ -100,7 +100,7 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 		l.session, l.closed = s, conn.CleanupDone()
 		l.open.Store(true)
 		if !s.standby {
-			known.reached(l)
+			known.noteConnected(l)
 		}
 	}
 }
@@ -124,14 +124,14 @@ func (l *link) isClosed() bool {
 	}
 }
 
-func (p *primary) lastPlace() place {
+func (p *primary) lastAddress() serverAddress {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.place
+	return p.address
 }
 
-// reached notes a new connection to a primary, and severs those to the primaries before it.
-func (p *primary) reached(l *link) {
+// noteConnected notes a new connection to a primary, and severs those to the primaries before it.
+func (p *primary) noteConnected(l *link) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.links = append(slices.DeleteFunc(p.links, (*link).isClosed), l)
@@ -141,30 +141,30 @@ func (p *primary) reached(l *link) {
 		}
 		p.started, p.since = l.session.started, time.Now()
 	}
-	p.place = l.place
+	p.address = l.address
 	for _, old := range p.links {
 		// Close connections to an earlier primary, except those through the pooler that just reached the new one: it
 		// reroutes its existing clients too.
-		if old.session.started != p.started && (old.session.pid != nil || old.place != p.place) {
+		if old.session.started != p.started && (old.session.pid != nil || old.address != p.address) {
 			old.replaced.Store(true)
-			old.sever()
+			old.closeSockets()
 		}
 	}
 }
 
-// placeOf finds the host that an address belongs to.
-func placeOf(address string, hosts []endpoint, resolved map[string][]string) place {
+// serverAddressOf finds the host that an address belongs to.
+func serverAddressOf(address string, hosts []endpoint, resolved map[string][]string) serverAddress {
 	for _, e := range hosts {
 		if _, socket := pgconn.NetworkAddress(e.host, e.port); socket == address && resolved[e.host] == nil {
-			return place{endpoint: e}
+			return serverAddress{endpoint: e}
 		}
 		for _, ip := range resolved[e.host] {
 			if _, a := pgconn.NetworkAddress(ip, e.port); a == address {
-				return place{e, ip}
+				return serverAddress{e, ip}
 			}
 		}
 	}
-	return place{}
+	return serverAddress{}
 }
 
 // tryFirst moves a host to the front of a configuration.

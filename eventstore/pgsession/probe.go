@@ -30,13 +30,13 @@ func sessionOf(conn *pgconn.PgConn, pooled bool) session {
 	return s
 }
 
-// A verdict is what a probe has found out about a request.
-type verdict int
+// A probeResult is what a probe has found out about a request.
+type probeResult int
 
 const (
-	unknown   verdict = iota // the probe failed, or reached another server
-	working                  // the server may still be working on the request
-	abandoned                // the session is gone, or is waiting for the client
+	unknown   probeResult = iota // the probe failed, or reached another server
+	working                      // the server may still be working on the request
+	abandoned                    // the session is gone, or is waiting for the client
 )
 
 // The probe reads only sessions of its own login, which works even if access to pg_stat_activity is revoked. Behind a
@@ -53,7 +53,7 @@ select case when $2 then ` + serverStart + ` = $3 and $1::bigint is not null els
 
 // probe asks the server about a session, over a new connection. If that reaches a new primary, the connections to the old
 // one end.
-func (c *Config) probe(s session) verdict {
+func (c *Config) probe(s session) probeResult {
 	// Each host has its own timeout, so that one which hangs does not use up the time of the others.
 	conn, err := c.connect(context.Background(), "leat probe", min(cmp.Or(c.Pool.ConnConfig.ConnectTimeout, defaultConnectTimeout), defaultConnectTimeout))
 	if err != nil {
@@ -82,20 +82,20 @@ func (c *Config) probe(s session) verdict {
 
 // timeout holds the intervals and limits for detecting a lost response.
 type timeout struct {
-	probeEvery time.Duration
-	blindFor   time.Duration // how long to wait if all probes are inconclusive
+	probeEvery        time.Duration
+	inconclusiveLimit time.Duration // how long to wait if all probes are inconclusive
 }
 
-var defaultTimeout = timeout{probeEvery: 10 * time.Second, blindFor: 10 * time.Minute}
+var defaultTimeout = timeout{probeEvery: 10 * time.Second, inconclusiveLimit: 10 * time.Minute}
 
 // These bound the estimated upload time of a request, during which it is not considered lost. A request may sit in
 // kernel and proxy buffers long after it was written, and meanwhile its server session waits for the client, just as if
 // the request had been lost.
 const (
 	slowestUpload = 32 << 10 // bytes per second
-	mostBuffered  = 16 << 20
+	maxBuffered   = 16 << 20
 )
 
 func uploadTime(bytes int64) time.Duration {
-	return time.Duration(min(bytes, mostBuffered)) * time.Second / slowestUpload
+	return time.Duration(min(bytes, maxBuffered)) * time.Second / slowestUpload
 }

@@ -20,16 +20,16 @@ const IdleTimeout = 15 * time.Second
 // settings maps lower-case names of PostgreSQL parameters to values.
 type settings map[string]string
 
-// handshake is sent as startup parameters. PgBouncer refuses most others, but restores these for each transaction.
-var handshake = settings{
+// startupSettings is sent as startup parameters. PgBouncer refuses most others, but restores these for each transaction.
+var startupSettings = settings{
 	"client_encoding":             "UTF8",
 	"datestyle":                   "ISO, MDY",
 	"standard_conforming_strings": "on",
 	"timezone":                    "UTC",
 }
 
-// required lists the settings that correctness depends on.
-var required = settings{
+// requiredSettings lists the settings that correctness depends on.
+var requiredSettings = settings{
 	"default_transaction_isolation": "read committed",
 
 	// Commands set their own timeouts, and a rebuild must run to completion.
@@ -51,8 +51,8 @@ var required = settings{
 	"exit_on_error":       "off",
 }
 
-// tunable has defaults that a parameter of the URL may override.
-var tunable = settings{
+// tunableSettings has defaults that a parameter of the URL may override.
+var tunableSettings = settings{
 	"idle_in_transaction_session_timeout": IdleTimeout.String(),
 
 	// Query plans are tested with these planner settings.
@@ -63,18 +63,18 @@ var tunable = settings{
 
 // takeSettings returns the session settings to enforce, and removes them from the startup parameters.
 func takeSettings(params map[string]string) settings {
-	pins := maps.Clone(required)
-	maps.Copy(pins, tunable)
+	pins := maps.Clone(requiredSettings)
+	maps.Copy(pins, tunableSettings)
 	for spelled, value := range params {
 		name := strings.ToLower(spelled)
-		if tunable[name] != "" && value != "" {
+		if tunableSettings[name] != "" && value != "" {
 			pins[name] = value
 		}
-		if pins[name] != "" || handshake[name] != "" {
+		if pins[name] != "" || startupSettings[name] != "" {
 			delete(params, spelled)
 		}
 	}
-	maps.Copy(params, handshake)
+	maps.Copy(params, startupSettings)
 	return pins
 }
 

@@ -88,7 +88,7 @@ func (w *watchedWire) Read(into []byte) (int, error) {
 	if watched {
 		w.reads.Add(1)
 	}
-	w.follow(into[:n])
+	w.trackProtocol(into[:n])
 	switch {
 	case err == nil:
 	case w.silent.Load() != nil:
@@ -99,14 +99,14 @@ func (w *watchedWire) Read(into []byte) (int, error) {
 	return n, err
 }
 
-// follow scans bytes from the server for PostgreSQL message headers, to track the connection's protocol state.
-func (w *watchedWire) follow(data []byte) {
+// trackProtocol scans bytes from the server for PostgreSQL message headers, to track the connection's protocol state.
+func (w *watchedWire) trackProtocol(data []byte) {
 	for len(data) > w.left {
 		data, w.left = data[w.left:], 0
-		n := min(len(data), header-len(w.head))
+		n := min(len(data), headerSize-len(w.head))
 		head := data[:n]
-		if data = data[n:]; n < header {
-			if w.head = append(w.head, head...); len(w.head) < header {
+		if data = data[n:]; n < headerSize {
+			if w.head = append(w.head, head...); len(w.head) < headerSize {
 				return
 			}
 			head, w.head = w.head, w.head[:0]
@@ -118,7 +118,7 @@ func (w *watchedWire) follow(data []byte) {
 		case 'G': // a CopyInResponse message starts COPY FROM
 			w.copying.Store(true)
 		}
-		w.left = max(0, int(binary.BigEndian.Uint32(head[1:]))-(header-1))
+		w.left = max(0, int(binary.BigEndian.Uint32(head[1:]))-(headerSize-1))
 	}
 	w.left -= len(data)
 }
@@ -163,7 +163,7 @@ func (w *watchedWire) check(last wait) {
 	case found == abandoned && last.suspect && overdue > 0:
 		w.fail(errAbandoned)
 		return
-	case overdue > w.config.timeout.blindFor:
+	case overdue > w.config.timeout.inconclusiveLimit:
 		w.fail(errOverdue)
 		return
 	}
@@ -171,7 +171,7 @@ func (w *watchedWire) check(last wait) {
 	w.checkLater(last, w.config.timeout.probeEvery)
 }
 
-func (w *watchedWire) probe(last wait) verdict {
+func (w *watchedWire) probe(last wait) probeResult {
 	w.config.probing.Lock() // serialize probes, because each opens an extra connection
 	defer w.config.probing.Unlock()
 	if w.reads.Load() != last.read || w.link.replaced.Load() {

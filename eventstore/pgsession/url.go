@@ -41,9 +41,9 @@ func normalize(url string) (string, error) {
 	return "postgres://" + rest, nil
 }
 
-// misread reports whether parsing a malformed URL may have put part of the password into a field that error messages
+// mayLeakPassword reports whether parsing a malformed URL may have put part of the password into a field that error messages
 // show, such as the host.
-func misread(config *pgconn.Config) bool {
+func mayLeakPassword(config *pgconn.Config) bool {
 	badHost := func(host string) bool {
 		return credentials.MatchString(host) || !strings.HasPrefix(host, "/") && strings.ContainsAny(host, "@;=")
 	}

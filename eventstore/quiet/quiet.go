@@ -12,8 +12,8 @@ const (
 	// longestRest is the longest time between scans. It catches changes that bypass the log, such as a manual edit of a
 	// table.
 	longestRest = 10 * time.Second
-	// few is the number of items up to which scanning is as cheap as checking whether the log has changed.
-	few = 8
+	// cheapScanLimit is the number of items up to which scanning is as cheap as checking whether the log has changed.
+	cheapScanLimit = 8
 )
 
 // Scan remembers how much of the log a periodic scan has covered. The zero value has covered nothing.
@@ -37,7 +37,7 @@ func (s *Scan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
 		still   bool
 		settled int64
 	)
-	if items <= few || pool.QueryRow(ctx, stillSQL, s.covered).Scan(&still, &settled) != nil {
+	if items <= cheapScanLimit || pool.QueryRow(ctx, stillSQL, s.covered).Scan(&still, &settled) != nil {
 		s.Reset()
 		return true
 	}

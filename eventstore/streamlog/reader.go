@@ -23,8 +23,8 @@ const (
 	// pageSpan is the number of positions that a page searches at first. A partition of the
 	// log has at least as many, so a page opens at most two partitions.
 	pageSpan = 8 << 20
-	// mostSpan limits the partitions, and thus the locks, that one page needs for a sparse stream.
-	mostSpan = 16 * pageSpan
+	// maxSpan limits the partitions, and thus the locks, that one page needs for a sparse stream.
+	maxSpan = 16 * pageSpan
 	// slabMessages is the number of messages that share one allocation. A subscriber that
 	// keeps one message keeps the memory of all of them.
 	slabMessages = 64
@@ -223,7 +223,7 @@ func readRows(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.O
 // adapt widens the range of positions that the next page searches while the stream's messages are sparse.
 func (c *Cursor) adapt(rare bool) {
 	if rare {
-		c.Span = min(4*c.Span, mostSpan)
+		c.Span = min(4*c.Span, maxSpan)
 	} else {
 		c.Span = max(c.Span/4, pageSpan)
 	}

@@ -115,8 +115,8 @@ func (c *cluster) command(ctx context.Context, program string, args ...string) *
 	return cmd
 }
 
-// seen translates a path below dir into the form that a process started by command can access.
-func (c *cluster) seen(path string) string {
+// childPath translates a path below dir into the form that a process started by command can access.
+func (c *cluster) childPath(path string) string {
 	if c.handle == nil {
 		return path
 	}
@@ -160,7 +160,7 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 		return err
 	}
 	args := []string{
-		"--pgdata", c.seen(half), "--username", role, "--pwfile", c.seen(c.passwordFile()),
+		"--pgdata", c.childPath(half), "--username", role, "--pwfile", c.childPath(c.passwordFile()),
 		"--auth-local", "trust", "--auth-host", "scram-sha-256",
 		"--encoding", "UTF8", "--locale", "C", "--data-checksums",
 	}
@@ -248,7 +248,7 @@ func (c *cluster) makeSocketDir() error {
 
 // serve starts the server process.
 func (c *cluster) serve(bin binaries, settings map[string]string, log *slog.Logger) (*process, error) {
-	args := []string{"-D", c.seen(c.pgdata)}
+	args := []string{"-D", c.childPath(c.pgdata)}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		args = append(args, "-c", name+"="+settings[name])
 	}

@@ -98,7 +98,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if s.lock, err = lockFolder(&s.cluster); err != nil {
 		return err
 	}
-	if err := s.lookAgain(ctx); err != nil {
+	if err := s.reloadCluster(ctx); err != nil {
 		return err
 	}
 	if err := s.stopOrphan(ctx); err != nil {
@@ -114,9 +114,9 @@ func (s *Server) open(ctx context.Context) (err error) {
 	return s.lock.record()
 }
 
-// lookAgain reads the folder again, because another process may have made the cluster
+// reloadCluster reads the folder again, because another process may have made the cluster
 // before this one got the lock.
-func (s *Server) lookAgain(ctx context.Context) (err error) {
+func (s *Server) reloadCluster(ctx context.Context) (err error) {
 	now, err := locate(s.cfg.DataDir)
 	if err != nil {
 		return err
@@ -128,16 +128,16 @@ func (s *Server) lookAgain(ctx context.Context) (err error) {
 	return err
 }
 
-// leftovers is how long a start waits for the remaining processes of a killed server. leftoverWords are the server's
+// leftoverTimeout is how long a start waits for the remaining processes of a killed server. leftoverWords are the server's
 // messages about them: a dead process that is still listed, or backends that still hold shared memory.
-const leftovers = 30 * time.Second
+const leftoverTimeout = 30 * time.Second
 
 var leftoverWords = []string{`lock file "postmaster.pid" already exists`, "pre-existing shared memory block"}
 
 // startFirst uses the last port of the server, or another port if that is in use. It tries
 // several ports: another program may take a free port before the server binds it.
 func (s *Server) startFirst(ctx context.Context) (err error) {
-	deadline := time.Now().Add(leftovers)
+	deadline := time.Now().Add(leftoverTimeout)
 	waited := false
 	last := s.cluster.lastPort()
 	s.port = last

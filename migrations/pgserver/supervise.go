@@ -18,7 +18,7 @@ const (
 	maxBackoff = 10 * time.Second
 
 	// A server that has run for this long counts as stable, so its next restart has only a short delay.
-	steadyAfter = time.Minute
+	stableAfter = time.Minute
 
 	// Time for a fast shutdown, before it becomes an immediate one. A fast shutdown writes
 	// a checkpoint, which takes long on a slow disk.
@@ -43,7 +43,7 @@ func (s *Server) Run(ctx context.Context) error {
 			return nil
 		case <-child.exited:
 		}
-		if time.Since(child.started) > steadyAfter {
+		if time.Since(child.started) > stableAfter {
 			backoff = minBackoff
 		}
 		failure := child.failure()

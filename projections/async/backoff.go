@@ -26,7 +26,7 @@ type backoff struct {
 
 // task returns the supervisor for one part of the service.
 func (c Config) task(name string) *supervise.Task {
-	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: minBackoff, Max: c.mostWait}}
+	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: minBackoff, Max: c.maxBackoff}}
 }
 
 // HandleError returns how long Watermill's subscriber should wait after a transaction. It relies on the outcome that

@@ -77,8 +77,8 @@ func columnsOf(rows []failingRow) []any {
 	return []any{channels, keys, reasons}
 }
 
-// counted is the contribution of a set of events to one row of leat.failing_keys.
-type counted struct {
+// failureContribution is the contribution of a set of events to one row of leat.failing_keys.
+type failureContribution struct {
 	failingRow
 	Failures, Dead int64
 	First, Last    time.Time
@@ -91,9 +91,9 @@ type recount struct {
 	tx                   pgx.Tx
 	generation, position int64
 
-	before map[failingRow]counted // contribution of Events before the erasure
+	before map[failingRow]failureContribution // contribution of Events before the erasure
 	stale  map[failingRow]bool
-	others []counted // contribution of all other events to the affected rows
+	others []failureContribution // contribution of all other events to the affected rows
 }
 
 // Recount calls edit, which erases routing keys and reasons in the log, and recomputes the rows that contained them. It
@@ -116,13 +116,13 @@ func (f *ErasedFailures) Recount(ctx context.Context, tx pgx.Tx, edit func() err
 	return err
 }
 
-func (r *recount) count(ctx context.Context) (map[failingRow]counted, error) {
-	all := map[failingRow]counted{}
+func (r *recount) count(ctx context.Context) (map[failingRow]failureContribution, error) {
+	all := map[failingRow]failureContribution{}
 	if len(r.Events) == 0 {
 		return all, nil
 	}
 	rows, _ := r.tx.Query(ctx, countedSQL, r.generation, 0, r.position, r.Events)
-	list, err := pgx.CollectRows(rows, pgx.RowToStructByPos[counted])
+	list, err := pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	for _, c := range list {
 		all[c.failingRow] = c
 	}
@@ -155,7 +155,7 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 	}
 	events := append([]eventstore.Position{}, r.Events...) // an empty array, never null
 	rows, _ = r.tx.Query(ctx, othersSQL, append([]any{r.generation, 0, r.position, events}, columnsOf(shared)...)...)
-	r.others, err = pgx.CollectRows(rows, pgx.RowToStructByPos[counted])
+	r.others, err = pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	return err
 }
 
@@ -172,7 +172,7 @@ func (r *recount) finish(ctx context.Context) error {
 			replaced[row] = true
 		}
 	}
-	added := slices.DeleteFunc(r.others, func(c counted) bool { return !replaced[c.failingRow] })
+	added := slices.DeleteFunc(r.others, func(c failureContribution) bool { return !replaced[c.failingRow] })
 	for row, c := range after {
 		if replaced[row] || c != r.before[row] {
 			added = append(added, c)

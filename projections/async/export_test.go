@@ -19,7 +19,7 @@ func (c Config) OnStep(f func(ctx context.Context, tx pgx.Tx, step string) error
 
 // MostWait sets a projection's maximum backoff after errors.
 func (c Config) MostWait(d time.Duration) Config {
-	c.mostWait = d
+	c.maxBackoff = d
 	return c
 }
 

@@ -39,9 +39,9 @@ type pending map[blockKey]*block
 
 func keyOf(channel eventstore.ChannelID, id int64) blockKey { return blockKey{channel, id / blockSize} }
 
-// want marks the leat.pending_messages row that covers a message for loading, by adding an empty placeholder to the
+// markForLoad marks the leat.pending_messages row that covers a message for loading, by adding an empty placeholder to the
 // cache.
-func (p pending) want(channel eventstore.ChannelID, id int64) {
+func (p pending) markForLoad(channel eventstore.ChannelID, id int64) {
 	key := keyOf(channel, id)
 	if p[key] == nil {
 		p[key] = &block{entries: map[int64]entry{}}
@@ -52,16 +52,16 @@ func (p pending) want(channel eventstore.ChannelID, id int64) {
 func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry) {
 	b := p[keyOf(channel, id)]
 	if old, ok := b.entries[id]; ok {
-		m.holds(old, -1)
+		m.adjustDepth(old, -1)
 	}
-	m.holds(e, 1)
+	m.adjustDepth(e, 1)
 	b.entries[id] = e
 	b.changed = true
 }
 
-// turn marks a message as dead-lettered or recovered. It creates the entry if there is none, as for a message that is
+// setDead marks a message as dead-lettered or recovered. It creates the entry if there is none, as for a message that is
 // dead-lettered after expiring.
-func (p pending) turn(m *minute, channel eventstore.ChannelID, id int64, dead bool) {
+func (p pending) setDead(m *minute, channel eventstore.ChannelID, id int64, dead bool) {
 	e := p[keyOf(channel, id)].entries[id]
 	e.dead, e.leased = dead, 0
 	p.put(m, channel, id, e)
@@ -102,7 +102,7 @@ func (p pending) remove(m *minute, channel eventstore.ChannelID, id int64) entry
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]
 	if ok {
-		m.holds(e, -1)
+		m.adjustDepth(e, -1)
 		delete(b.entries, id)
 		b.changed = true
 	}
@@ -119,7 +119,7 @@ func (p pending) removeRange(m *minute, channel eventstore.ChannelID, low, high 
 		maps.DeleteFunc(b.entries, func(id int64, e entry) bool {
 			gone := id >= low && id <= high
 			if gone {
-				m.holds(e, -1)
+				m.adjustDepth(e, -1)
 			}
 			return gone
 		})

@@ -53,15 +53,15 @@ func (t *target) apply(ctx context.Context, tx pgx.Tx, part Range) error {
 	if err != nil {
 		return err
 	}
-	if err := t.guarded(ctx, savepoint, part); err != nil {
+	if err := t.applyRecovering(ctx, savepoint, part); err != nil {
 		return errors.Join(err, savepoint.Rollback(ctx))
 	}
 	return savepoint.Commit(ctx)
 }
 
-// guarded calls the projection's Apply and converts a panic into an error. Otherwise Watermill's router would recover
+// applyRecovering calls the projection's Apply and converts a panic into an error. Otherwise Watermill's router would recover
 // the panic and nack the batch.
-func (t *target) guarded(ctx context.Context, tx pgx.Tx, part Range) (err error) {
+func (t *target) applyRecovering(ctx context.Context, tx pgx.Tx, part Range) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("panic: %v", cause)

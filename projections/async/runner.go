@@ -55,7 +55,7 @@ func (r *runner) run(ctx context.Context) error {
 		slog.LevelInfo: slog.LevelDebug, slog.LevelError: slog.LevelDebug, // the runner itself logs important errors
 	})
 	var never time.Duration
-	subscriber, err := wsql.NewSubscriber(beginner{wsql.BeginnerFromPgx(r.Pool), r}, wsql.SubscriberConfig{
+	subscriber, err := wsql.NewSubscriber(txBeginner{wsql.BeginnerFromPgx(r.Pool), r}, wsql.SubscriberConfig{
 		ConsumerGroup:  r.state,
 		AckDeadline:    &never, // a deadline would end the transaction while the handler runs
 		SchemaAdapter:  schema{r},

@@ -20,7 +20,7 @@ type Config struct {
 	Look        time.Duration // polling interval for new events when no wake-up arrives; default 1 s
 	Off         bool          // process no events, leaving that to another broker; Stop, Start, Retry, Skip and Rebuild still work
 
-	mostWait time.Duration // longest wait after an error; default 5 s
+	maxBackoff time.Duration // longest wait after an error; default 5 s
 
 	onStep func(ctx context.Context, tx pgx.Tx, step string) error // for tests
 }
@@ -38,8 +38,8 @@ func (c Config) withDefaults() Config {
 	if c.Look == 0 {
 		c.Look = time.Second
 	}
-	if c.mostWait == 0 {
-		c.mostWait = 5 * time.Second
+	if c.maxBackoff == 0 {
+		c.maxBackoff = 5 * time.Second
 	}
 	return c
 }

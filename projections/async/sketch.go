@@ -7,8 +7,8 @@ import (
 	"github.com/DataDog/sketches-go/ddsketch/store"
 )
 
-// accuracy is the largest relative error of a percentile.
-const accuracy = 0.01
+// maxRelativeError is the largest relative error of a percentile.
+const maxRelativeError = 0.01
 
 // sketch is a distribution of latencies in seconds. Sketches can be added up: the sketches
 // of many minutes give the percentiles of an hour.
@@ -18,7 +18,7 @@ type sketch struct{ of *ddsketch.DDSketch }
 // counts as 0.
 func (s *sketch) add(micros int64) error {
 	if s.of == nil {
-		fresh, err := ddsketch.NewDefaultDDSketch(accuracy)
+		fresh, err := ddsketch.NewDefaultDDSketch(maxRelativeError)
 		if err != nil {
 			return err
 		}

@@ -57,8 +57,8 @@ type minute struct {
 	ack           sketch
 }
 
-// holds adjusts the queue's count of waiting or dead messages.
-func (m *minute) holds(e entry, change int64) {
+// adjustDepth adjusts the queue's count of waiting or dead messages.
+func (m *minute) adjustDepth(e entry, change int64) {
 	if e.dead {
 		m.counts[countDead] += change
 	} else {
@@ -88,7 +88,7 @@ func newFold(first []published, then []batchEvent) *fold {
 		p := &first[i]
 		f.touch(p.Channel, p.At)
 		for _, id := range p.IDs {
-			f.pending.want(p.Channel, id)
+			f.pending.markForLoad(p.Channel, id)
 		}
 	}
 	for i := range then {
@@ -105,11 +105,11 @@ func (f *fold) touches(h *batchEvent) {
 	if _, counts := counterOf[h.Kind]; counts {
 		f.touch(h.Channel, h.At)
 	}
-	if !f.follows(h) {
+	if !f.tracks(h) {
 		return
 	}
 	for id := range h.ids() {
-		f.pending.want(h.Channel, id)
+		f.pending.markForLoad(h.Channel, id)
 	}
 	for i := range h.Lows {
 		if h.Leaves {
@@ -118,9 +118,9 @@ func (f *fold) touches(h *batchEvent) {
 	}
 }
 
-// follows reports whether an event affects a tracked queue message: its arrival, change, first delivery,
+// tracks reports whether an event affects a tracked queue message: its arrival, change, first delivery,
 // dead-lettering, recovery or removal.
-func (f *fold) follows(h *batchEvent) bool {
+func (f *fold) tracks(h *batchEvent) bool {
 	switch h.Kind {
 	case eventstore.MessageCopied:
 		return h.Queue
@@ -179,7 +179,7 @@ func (f *fold) one(h *batchEvent) error {
 	m := f.touch(h.Channel, h.At)
 	m.counts[counter] += h.count()
 	f.totals.count(counter, h)
-	if !f.follows(h) {
+	if !f.tracks(h) {
 		return nil
 	}
 	for id := range h.ids() {
@@ -213,7 +213,7 @@ func (f *fold) move(m *minute, h *batchEvent, id int64) error {
 			return m.ack.add(h.At.UnixMicro() - e.start)
 		}
 	case eventstore.MessageDeadLettered, eventstore.MessageRecovered:
-		f.pending.turn(m, h.Channel, id, h.Kind == eventstore.MessageDeadLettered)
+		f.pending.setDead(m, h.Channel, id, h.Kind == eventstore.MessageDeadLettered)
 	default:
 		f.pending.remove(m, h.Channel, id)
 	}

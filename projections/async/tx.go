@@ -11,11 +11,11 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// beginner begins the transactions of watermill-sql's subscriber. The subscriber's own
+// txBeginner begins the transactions of watermill-sql's subscriber. The subscriber's own
 // adapter for pgx would make them serializable instead of read committed. It would hide
 // errors of rows and commits. When the subscriber is closed, it would commit effects
 // without their checkpoint.
-type beginner struct {
+type txBeginner struct {
 	wsql.Beginner
 	runner *runner
 }
@@ -31,7 +31,7 @@ set local enable_bitmapscan = off;
 set local jit = off`
 
 // BeginTx begins the transaction of one batch.
-func (b beginner) BeginTx(ctx context.Context, _ *sql.TxOptions) (wsql.Tx, error) {
+func (b txBeginner) BeginTx(ctx context.Context, _ *sql.TxOptions) (wsql.Tx, error) {
 	l := &outcome{}
 	b.runner.outcome = l
 	tx, err := b.runner.Pool.BeginTx(ctx, pgx.TxOptions{BeginQuery: beginSQL})

@@ -9,7 +9,7 @@ import (
 	"leat/eventstore"
 )
 
-const saveWithin = 5 * time.Second
+const saveTimeout = 5 * time.Second
 
 // checkpoint is a row of leat.mirror_checkpoints. It counts in stream offsets, or in log positions for a log mirror.
 type checkpoint struct {
@@ -103,7 +103,7 @@ set channel_id = excluded.channel_id,
     lost = excluded.lost`
 
 func (w *worker) save(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, saveWithin)
+	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	tag, err := w.Pool.Exec(ctx, saveSQL, w.Name, w.DeclaredAt, w.saved, w.at.next, w.at.epoch, w.at.first, w.at.ends, w.at.lost)
 	if err != nil {
@@ -128,7 +128,7 @@ func (w *worker) report(ctx context.Context, failure string) {
 	if failure = strings.ToValidUTF8(strings.ReplaceAll(failure, "\x00", ""), "?"); failure == w.failure {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, saveWithin)
+	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	if _, err := w.Pool.Exec(ctx, reportSQL, w.Name, w.DeclaredAt, failure); err == nil {
 		w.failure = failure

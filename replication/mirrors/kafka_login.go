@@ -33,8 +33,8 @@ func (l *login) refused(err error) bool {
 	return l != nil && (l.begun.Load() || errors.Is(err, kerr.UnsupportedSaslMechanism))
 }
 
-// logins returns the mechanisms to try. PLAIN reveals the password, so without TLS it has to be asked for.
-func logins(t Address) (list []*login) {
+// saslMechanisms returns the mechanisms to try. PLAIN reveals the password, so without TLS it has to be asked for.
+func saslMechanisms(t Address) (list []*login) {
 	scrams, password := scram.Auth{User: t.User, Pass: t.Password}, plain.Auth{User: t.User, Pass: t.Password}.AsMechanism()
 	for _, m := range []sasl.Mechanism{scrams.AsSha512Mechanism(), scrams.AsSha256Mechanism(), password} {
 		if m.Name() == t.Mechanism || t.Mechanism == "" && (t.TLS || m.Name() != password.Name()) {
@@ -53,11 +53,11 @@ func dialKafka(ctx context.Context, t Address, options ...kgo.Opt) (*kgo.Client,
 		options = append(options, kgo.DialTLS())
 	}
 	if t.User == "" {
-		return greet(ctx, nil, options)
+		return connectOnce(ctx, nil, options)
 	}
 	var refusals []string
-	for _, l := range logins(t) {
-		client, err := greet(ctx, l, append(options, kgo.SASL(l)))
+	for _, l := range saslMechanisms(t) {
+		client, err := connectOnce(ctx, l, append(options, kgo.SASL(l)))
 		switch {
 		case err == nil || !l.refused(err):
 			return client, err
@@ -69,8 +69,8 @@ func dialKafka(ctx context.Context, t Address, options ...kgo.Opt) (*kgo.Client,
 	return nil, fmt.Errorf("log in as %s: %s", t.User, strings.Join(refusals, "; "))
 }
 
-// greet makes a client, and sends a request without retries, which would end in a timeout instead of the real error.
-func greet(ctx context.Context, l *login, options []kgo.Opt) (*kgo.Client, error) {
+// connectOnce makes a client, and sends a request without retries, which would end in a timeout instead of the real error.
+func connectOnce(ctx context.Context, l *login, options []kgo.Opt) (*kgo.Client, error) {
 	client, err := kgo.NewClient(options...)
 	if err != nil {
 		return nil, err

@@ -23,7 +23,7 @@ const (
 // tail reads the last committed record of each partition. The group's offset alone is not enough: it expires while a
 // mirror is idle, and it survives the truncation of a partition.
 func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
-	ctx, cancel := context.WithTimeout(ctx, writeWithin)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	if _, _, err = k.client.ProducerID(ctx); err != nil { // fences earlier producers and ends their transactions
 		return found, fmt.Errorf("use the transactional id %s: %w", k.id, err)

@@ -117,7 +117,7 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 		case time.Now().Before(n.refillUntil):
 			return errDuplicate
 		}
-		n.refillUntil = time.Now().Add(n.stream.CachedInfo().Config.Duplicates + writeWithin)
+		n.refillUntil = time.Now().Add(n.stream.CachedInfo().Config.Duplicates + writeTimeout)
 	}
 }
 

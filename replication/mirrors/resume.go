@@ -15,8 +15,8 @@ var (
 		"delete the target to have it refilled, or stop and declare the mirror to accept the gap")
 )
 
-// unknown means that no resume position in the current source is known.
-const unknown = -1
+// unknownPosition means that no resume position in the current source is known.
+const unknownPosition = -1
 
 // resume decides where copying continues.
 func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint, err error) {
@@ -28,7 +28,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 		at.first, at.lost = s.last.first, s.last.lost
 	}
 	fresh, floor := s.unused && !s.own, s.next
-	switch truncated := shorter(found.ends, s.last.ends); {
+	switch truncated := endsEarlier(found.ends, s.last.ends); {
 	case truncated && s.own:
 		if !found.blank() && (found.empty || len(found.ends) > 1) {
 			return at, errTruncated
@@ -39,7 +39,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 		found.last, s.last = nil, checkpoint{}
 	case truncated || (found.blank() && !s.own):
 		s.last = checkpoint{}
-	case s.last.ends != nil && found.empty && !shorter(s.last.ends, found.ends):
+	case s.last.ends != nil && found.empty && !endsEarlier(s.last.ends, found.ends):
 		found.last = nil // use the checkpoint: the position stored in Kafka may predate a refill of the topic
 	}
 	if found.numbered && s.last.ends != nil {
@@ -57,7 +57,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 	if err != nil {
 		return at, err
 	}
-	if at.next = max(floor, copied); fresh && s.start != "latest" && copied != unknown {
+	if at.next = max(floor, copied); fresh && s.start != "latest" && copied != unknownPosition {
 		at.next = copied // may precede the mirror's start, if retention ran while no mirror was declared
 	}
 	if at.next < s.retained {
@@ -71,7 +71,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 // copied returns the source position up to which the target is complete, judging by its last message and the
 // checkpoint.
 func (w *worker) copied(ctx context.Context, s state, found tail) (next int64, err error) {
-	next = unknown
+	next = unknownPosition
 	if found.last != nil {
 		if next, err = w.locate(ctx, found.last.Epoch, int64(found.last.Offset)+1); err != nil {
 			return 0, err

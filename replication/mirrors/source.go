@@ -33,7 +33,7 @@ type Event struct {
 
 // source reads what a mirror copies.
 type source interface {
-	// next waits up to saveEvery for messages, and returns the source position after them.
+	// next waits up to saveInterval for messages, and returns the source position after them.
 	next(ctx context.Context) (messages []message, after int64, err error)
 	close()
 }
@@ -64,8 +64,8 @@ type streamSource struct {
 func (s streamSource) close() { s.Close() }
 
 func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
-	batch, err := s.Next(ctx, saveEvery)
-	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.StreamIsClosed && supervise.Sleep(ctx, saveEvery) {
+	batch, err := s.Next(ctx, saveInterval)
+	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.StreamIsClosed && supervise.Sleep(ctx, saveInterval) {
 		return nil, int64(e.Resume.Offset), nil // the target already has the whole stream
 	}
 	if err != nil {
@@ -99,7 +99,7 @@ type logSource struct {
 func (logSource) close() {}
 
 func (s logSource) next(ctx context.Context) ([]message, int64, error) {
-	events, after, err := s.Next(ctx, saveEvery)
+	events, after, err := s.Next(ctx, saveInterval)
 	messages := make([]message, len(events))
 	for i, e := range events {
 		if e.Kind == eventstore.LogRestored && e.Position > s.restored {

@@ -63,10 +63,10 @@ type tail struct {
 }
 
 // blank reports whether the target has never stored a message.
-func (t *tail) blank() bool { return !shorter(nil, t.ends) }
+func (t *tail) blank() bool { return !endsEarlier(nil, t.ends) }
 
-// shorter reports whether some partition ends earlier in a than in b.
-func shorter(a, b []int64) bool {
+// endsEarlier reports whether some partition ends earlier in a than in b.
+func endsEarlier(a, b []int64) bool {
 	for i, end := range b {
 		if end > 0 && (i >= len(a) || a[i] < end) {
 			return true
@@ -106,7 +106,7 @@ func (w *worker) openTarget(ctx context.Context, onlyBlank bool) (target, tail, 
 	if address.Kafka {
 		open = openKafka
 	}
-	opening, cancel := context.WithTimeout(ctx, openWithin)
+	opening, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	to, err := open(opening, address)
 	if err != nil {

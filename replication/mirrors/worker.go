@@ -12,11 +12,11 @@ import (
 )
 
 const (
-	retryEvery  = time.Second
-	saveEvery   = time.Second
-	probeEvery  = 5 * time.Second // how often the target is checked for lost messages
-	openWithin  = 5 * time.Second
-	writeWithin = 30 * time.Second
+	retryInterval = time.Second
+	saveInterval  = time.Second
+	probeInterval = 5 * time.Second // how often the target is checked for lost messages
+	openTimeout   = 5 * time.Second
+	writeTimeout  = 30 * time.Second
 
 	batchMessages = 2000 // below the NATS client's limit of pending acks
 	batchBytes    = 4 << 20
@@ -46,13 +46,13 @@ func (w *worker) attempt(ctx context.Context) (pause time.Duration, err error) {
 	case errors.Is(err, errReconnect), ctx.Err() != nil:
 		return 0, nil //nolint:nilerr // neither is a failure
 	case errors.Is(err, pgx.ErrNoRows): // the mirror was stopped or declared again, or the check for a restore is overdue
-		return retryEvery, nil
+		return retryInterval, nil
 	case errors.Is(err, errOtherLog): // at Kafka, each attempt interrupts the mirror of that log
 		w.report(ctx, err.Error())
 		return time.Minute, err
 	default:
 		w.report(ctx, err.Error())
-		return retryEvery, err
+		return retryInterval, err
 	}
 }
 
@@ -100,13 +100,13 @@ func (w *worker) copy(ctx context.Context, from source, to target) error {
 		for err == nil && len(messages) > 0 {
 			messages, err = w.write(ctx, to, messages)
 		}
-		if err == nil && time.Since(probedAt) >= probeEvery {
+		if err == nil && time.Since(probedAt) >= probeInterval {
 			probedAt, err = time.Now(), w.probe(ctx, to)
 		}
 		if err != nil {
 			return err
 		}
-		if w.at.next = max(w.at.next, after); w.at.next > w.saved && time.Since(savedAt) >= saveEvery {
+		if w.at.next = max(w.at.next, after); w.at.next > w.saved && time.Since(savedAt) >= saveInterval {
 			if savedAt, err = time.Now(), w.save(ctx); err != nil {
 				return err
 			}
@@ -121,7 +121,7 @@ func (w *worker) write(ctx context.Context, to target, messages []message) ([]me
 	if messages[0].position.Epoch != w.at.epoch { // the database was restored, and may now be a copy
 		return nil, errReconnect
 	}
-	ctx, cancel := context.WithTimeout(ctx, writeWithin)
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	w.at.next = int64(messages[0].position.Offset)
 	batch, size := firstBatch(messages, w.limit)
@@ -148,13 +148,13 @@ func firstBatch(messages []message, limit int) (batch []message, size int) {
 
 // probe detects that the target has lost its newest messages, even if there is nothing to write.
 func (w *worker) probe(ctx context.Context, to target) error {
-	ctx, cancel := context.WithTimeout(ctx, openWithin)
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	ends, err := to.ends(ctx)
 	if err != nil {
 		return fmt.Errorf("check the target: %w", err)
 	}
-	if shorter(ends, w.at.ends) {
+	if endsEarlier(ends, w.at.ends) {
 		return errReconnect
 	}
 	return nil

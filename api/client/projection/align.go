@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	watchEvery   = 5 * time.Second
-	alignTimeout = 15 * time.Second
+	watchInterval = 5 * time.Second
+	alignTimeout  = 15 * time.Second
 )
 
 // source identifies the connection on which a message arrived. Within one connection and partition lease, the broker
@@ -30,17 +30,17 @@ type source struct {
 
 func sourceOf(m client.Message) source { return source{m.Epoch, m.Generation, m.Reader} }
 
-// basis is a partition's state after the last batch: its connection, lease and stored offset. While it is unchanged,
+// partitionState is a partition's state after the last batch: its connection, lease and stored offset. While it is unchanged,
 // the next batch can be applied without having the broker check the offsets.
-type basis struct {
+type partitionState struct {
 	source     source
 	lease      domain.Lease
 	applied    domain.StoredOffset
 	partitions domain.MessageID
 }
 
-func basisOf(m client.Message, stored rows) basis {
-	return basis{sourceOf(m), m.Lease, stored[m.Lease.Partition], stored[-1].MessageID}
+func basisOf(m client.Message, stored rows) partitionState {
+	return partitionState{sourceOf(m), m.Lease, stored[m.Lease.Partition], stored[-1].MessageID}
 }
 
 // mismatchError is the broker's reason for ErrOffsetMismatch.
@@ -53,7 +53,7 @@ func (mismatchError) Unwrap() error   { return ErrOffsetMismatch }
 // message arrives.
 func (r *runner) watch(ctx context.Context) error {
 	for {
-		if _, err := r.align(ctx, ctx, nil); err != nil || !supervise.Sleep(ctx, watchEvery) {
+		if _, err := r.align(ctx, ctx, nil); err != nil || !supervise.Sleep(ctx, watchInterval) {
 			return err
 		}
 	}
@@ -69,7 +69,7 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 	}
 	for {
 		var result domain.Alignment
-		err := r.persist(running, working, request.Locked, func(tx pgx.Tx) error {
+		err := r.transactWithRetry(running, working, request.Locked, func(tx pgx.Tx) error {
 			held, err := r.offsets.lock(running, tx, request.Locked)
 			if err == nil {
 				err = r.bind(running, tx, firsts)

@@ -16,8 +16,8 @@ import (
 // negative key -1-n has a bookkeeping row, which records the broker's last check of that partition's stored offset.
 type rows map[int]domain.StoredOffset
 
-// held holds a replication point's rows of the offsets table, and says which of them the transaction has locked.
-type held struct {
+// lockedRows holds a replication point's rows of the offsets table, and says which of them the transaction has locked.
+type lockedRows struct {
 	rows   rows
 	locked []int
 }
@@ -62,8 +62,8 @@ const advisoryKey = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::text, $2:
 
 // lock locks offset rows against other projectors until the transaction ends. A failure to lock does not count as a
 // failure of a message.
-func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (held, error) {
-	h := held{rows: rows{}, locked: locked}
+func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (lockedRows, error) {
+	h := lockedRows{rows: rows{}, locked: locked}
 	_, err := tx.Exec(ctx, `-- projection.announce
 		select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
 			count(pg_advisory_xact_lock_shared(`+advisoryKey+`, p))
@@ -120,7 +120,7 @@ func (c offsets) bind(ctx context.Context, tx pgx.Tx, log domain.LogID) error {
 }
 
 // save writes the new offsets to the locked rows of the offsets table.
-func (c offsets) save(ctx context.Context, tx pgx.Tx, h held) error {
+func (c offsets) save(ctx context.Context, tx pgx.Tx, h lockedRows) error {
 	if len(h.locked) == 0 {
 		return nil
 	}

@@ -66,7 +66,7 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	r := &runner{
-		leat: leat, db: db, handle: handle, stop: stop, bases: map[int]basis{},
+		leat: leat, db: db, handle: handle, stop: stop, partitionStates: map[int]partitionState{},
 		offsets: offsets{
 			table:  apptx.Quote(cmp.Or(config.Table, "leat_offsets")),
 			stream: config.Stream, point: config.Point,
@@ -94,12 +94,12 @@ type runner struct {
 	failure atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
 
 	// busy guards these fields.
-	connected bool        // a transaction has begun since the start
-	spare     func() bool // lets the running transaction finish during a shutdown
+	connected     bool        // a transaction has begun since the start
+	shutdownGrace func() bool // lets the running transaction finish during a shutdown
 
 	// Only the subscription's handler uses these fields.
-	bases    map[int]basis // each partition's connection, lease and offset after its last batch
-	stopping bool          // the handler has returned client.ErrStop
+	partitionStates map[int]partitionState // each partition's connection, lease and offset after its last batch
+	stopping        bool                   // the handler has returned client.ErrStop
 }
 
 var errInterrupted = errors.New("the runner ended while it waited")
@@ -107,7 +107,7 @@ var errInterrupted = errors.New("the runner ended while it waited")
 func (r *runner) run(running context.Context, config Config) error {
 	// Reach the database before subscribing, so that a projector that cannot connect does not take the replication
 	// point from a working one.
-	if err := r.persist(running, running, nil, func(tx pgx.Tx) error { return r.offsets.create(running, tx) }); err != nil {
+	if err := r.transactWithRetry(running, running, nil, func(tx pgx.Tx) error { return r.offsets.create(running, tx) }); err != nil {
 		return fmt.Errorf("prepare offsets %s: %w", r.offsets.table, err)
 	}
 	var watching sync.WaitGroup
@@ -163,12 +163,12 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 	}
 	partitions := slices.Collect(maps.Keys(firsts))
 	for follows := false; !follows; {
-		var h held
-		err := r.persist(running, working, partitions, func(tx pgx.Tx) (err error) {
+		var h lockedRows
+		err := r.transactWithRetry(running, working, partitions, func(tx pgx.Tx) (err error) {
 			if h, err = r.offsets.lock(running, tx, partitions); err != nil {
 				return err
 			}
-			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.bases[n] != basisOf(firsts[n], h.rows) }); !follows {
+			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.partitionStates[n] != basisOf(firsts[n], h.rows) }); !follows {
 				return nil
 			}
 			return r.apply(working, tx, batch, h)
@@ -181,20 +181,20 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 				r.fail(err)
 				return err
 			} else if h.rows == nil {
-				clear(r.bases)
+				clear(r.partitionStates)
 				return nil
 			}
 		}
 		for partition, m := range firsts {
-			r.bases[partition] = basisOf(m, h.rows)
+			r.partitionStates[partition] = basisOf(m, h.rows)
 		}
 	}
 	return nil
 }
 
 // apply calls the handler for the messages that are new to the read model, and stores their offsets.
-func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h held) error {
-	r.spare()
+func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h lockedRows) error {
+	r.shutdownGrace()
 	passed := 0
 	for _, m := range batch {
 		partition := m.Lease.Partition

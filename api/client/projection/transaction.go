@@ -48,9 +48,9 @@ func stateOf(err error) string {
 	return ""
 }
 
-// persist runs work in a transaction, and retries it after each outage until the projector stops. rows identifies the
+// transactWithRetry runs work in a transaction, and retries it after each outage until the projector stops. rows identifies the
 // rows of the offsets table that the transaction locks.
-func (r *runner) persist(running, working context.Context, rows []int, work func(pgx.Tx) error) error {
+func (r *runner) transactWithRetry(running, working context.Context, rows []int, work func(pgx.Tx) error) error {
 	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
 	for pause, idle := time.Duration(0), frozenAfter; ; {
 		err := r.transact(running, working, work)
@@ -78,8 +78,8 @@ func (r *runner) transact(running, working context.Context, work func(pgx.Tx) er
 	defer r.busy.Unlock()
 	ctx, cancel := context.WithCancel(working)
 	defer cancel()
-	r.spare = context.AfterFunc(running, cancel)
-	defer r.spare()
+	r.shutdownGrace = context.AfterFunc(running, cancel)
+	defer r.shutdownGrace()
 	began := false
 	lost, err := apptx.Run(ctx, r.db, func(tx pgx.Tx) error {
 		began, r.connected = true, true

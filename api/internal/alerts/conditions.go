@@ -46,7 +46,7 @@ func unattendedQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if d := QueueUnattended(&b); d > unattendedFor {
 			found = append(found, finding{
-				ofQueue(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.messages(b.Ready, "ready message"), span(d)),
+				ofQueue(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.messages(b.Ready, "ready message"), formatDuration(d)),
 				command("consumers", b.Queue),
 			})
 		}
@@ -59,7 +59,7 @@ func longWaits(s *State) (found []finding) {
 		if b.Wait <= longWait {
 			continue
 		}
-		f := finding{ofQueue(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, span(b.Wait)), command("trace", b.Oldest.String())}
+		f := finding{ofQueue(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, formatDuration(b.Wait)), command("trace", b.Oldest.String())}
 		if b.Paused {
 			f.detail, f.fix = f.detail+", because the queue is paused", command("resume", b.Queue)
 		}
@@ -72,7 +72,7 @@ func longFlights(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.InFlightFor > b.ProcessingTimeout+longFlight {
 			found = append(found, finding{
-				ofQueue(&b), b.InFlightFor.Seconds(), fmt.Sprintf("a consumer of queue %s has held a message for %s", b.Queue, span(b.InFlightFor)),
+				ofQueue(&b), b.InFlightFor.Seconds(), fmt.Sprintf("a consumer of queue %s has held a message for %s", b.Queue, formatDuration(b.InFlightFor)),
 				command("consumers", b.Queue),
 			})
 		}
@@ -95,7 +95,7 @@ func newDeadLetters(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.NewDead > 0 {
 			found = append(found, finding{
-				ofQueue(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.messages(b.NewDead, "dead letter"), span(NewDeadLetter)),
+				ofQueue(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.messages(b.NewDead, "dead letter"), formatDuration(NewDeadLetter)),
 				command("dead-letters count", b.Queue),
 			})
 		}
@@ -120,7 +120,7 @@ func unattendedPoints(s *State) (found []finding) {
 		if d := PointUnattended(&p, s.Status.Now); d > unattendedFor {
 			found = append(found, finding{
 				ofPoint(&p), d.Seconds(),
-				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, many(p.Lag, "message"), span(d)),
+				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, many(p.Lag, "message"), formatDuration(d)),
 				command("point show", p.Stream, p.Name),
 			})
 		}
@@ -132,7 +132,7 @@ func laggingPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
 		if p.Age > longWait {
 			found = append(found, finding{
-				ofPoint(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, span(p.Age)),
+				ofPoint(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, formatDuration(p.Age)),
 				command("point show", p.Stream, p.Name),
 			})
 		}
@@ -144,7 +144,7 @@ func laggingMirrors(s *State) (found []finding) {
 	for _, m := range s.Mirrors {
 		if m.Age > longWait {
 			found = append(found, finding{
-				map[string]string{"mirror": m.Name}, m.Age.Seconds(), fmt.Sprintf("mirror %s is %s behind", m.Name, span(m.Age)), command("mirror show", m.Name),
+				map[string]string{"mirror": m.Name}, m.Age.Seconds(), fmt.Sprintf("mirror %s is %s behind", m.Name, formatDuration(m.Age)), command("mirror show", m.Name),
 			})
 		}
 	}
@@ -234,7 +234,7 @@ func laggingArchive(s *State) []finding {
 	if a == nil || a.Failure == "" && a.Lag <= a.Interval+archiveLate {
 		return nil
 	}
-	f := finding{size: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, span(a.Lag))}
+	f := finding{size: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, formatDuration(a.Lag))}
 	switch {
 	case a.NeedsTakeover:
 		f.detail = fmt.Sprintf("this database is a copy, and does not write to the archive %s of its original; retention and erasures wait", a.Location)
@@ -264,7 +264,7 @@ func overdueTasks(s *State) (found []finding) {
 	for _, t := range s.Tasks {
 		if d := time.Since(t.SucceededAt); d > taskOverdue && t.Name != "archive" {
 			found = append(found, finding{
-				map[string]string{"task": t.Name}, d.Seconds(), fmt.Sprintf("the maintenance task %s has not succeeded for %s", t.Name, span(d)), command("status"),
+				map[string]string{"task": t.Name}, d.Seconds(), fmt.Sprintf("the maintenance task %s has not succeeded for %s", t.Name, formatDuration(d)), command("status"),
 			})
 		}
 	}
@@ -299,8 +299,8 @@ func many(n int64, noun string) string {
 	return strconv.FormatInt(n, 10) + " " + noun
 }
 
-// span formats a duration in the largest unit that fits into it at least twice.
-func span(d time.Duration) string {
+// formatDuration formats a duration in the largest unit that fits into it at least twice.
+func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d >= 2*day:

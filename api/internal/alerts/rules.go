@@ -35,8 +35,8 @@ type Rule struct {
 	find   func(*State) []finding
 }
 
-// above returns the PromQL condition that a gauge in seconds exceeds limit.
-func above(labels, gauge string, limit time.Duration) string {
+// exceedsExpr returns the PromQL condition that a gauge in seconds exceeds limit.
+func exceedsExpr(labels, gauge string, limit time.Duration) string {
 	return fmt.Sprintf("max by (%s) (leat_%s) > %.0f", labels, gauge, limit.Seconds())
 }
 
@@ -60,13 +60,13 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatNoConsumers", For: 5 * time.Minute,
-		Expr:    above("queue", "queue_unattended_seconds", unattendedFor),
+		Expr:    exceedsExpr("queue", "queue_unattended_seconds", unattendedFor),
 		Summary: "The queue {{ $labels.queue }} has had messages and no consumer for {{ $value | humanizeDuration }}.",
 		title:   "Queues without consumers", check: "queues", find: unattendedQueues,
 	},
 	{
 		Name: "LeatMessagesWait", For: 5 * time.Minute,
-		Expr:    above("queue", "queue_longest_wait_seconds", longWait),
+		Expr:    exceedsExpr("queue", "queue_longest_wait_seconds", longWait),
 		Summary: "A message in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.",
 		title:   "Messages wait too long", check: "queues", find: longWaits,
 	},
@@ -85,19 +85,19 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatNoReaders", For: 5 * time.Minute,
-		Expr:    above("stream, point", "stream_point_unattended_seconds", unattendedFor),
+		Expr:    exceedsExpr("stream, point", "stream_point_unattended_seconds", unattendedFor),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has had messages and no reader for {{ $value | humanizeDuration }}.",
 		title:   "Replication points without readers", check: "readers", find: unattendedPoints,
 	},
 	{
 		Name: "LeatStreamLag", For: 5 * time.Minute,
-		Expr:    above("stream, point", "stream_point_lag_seconds", longWait),
+		Expr:    exceedsExpr("stream, point", "stream_point_lag_seconds", longWait),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.",
 		title:   "Replication points lag", check: "readers", find: laggingPoints,
 	},
 	{
 		Name: "LeatMirrorLag", For: 5 * time.Minute,
-		Expr:    above("mirror", "mirror_lag_seconds", longWait),
+		Expr:    exceedsExpr("mirror", "mirror_lag_seconds", longWait),
 		Summary: "The mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind.",
 		title:   "Mirrors lag", check: "readers", find: laggingMirrors,
 	},

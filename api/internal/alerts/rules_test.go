@@ -116,7 +116,7 @@ func TestWorstFindingsComeFirst(t *testing.T) {
 	}
 	alert := s.Firing("queues")[0]
 	require.Equal(t, 100, alert.Count)
-	require.Len(t, alert.Findings, mostFindings)
+	require.Len(t, alert.Findings, maxFindings)
 	require.Equal(t, api.Finding{
 		Labels: map[string]string{"queue": "-it's 99"},
 		Detail: "queue -it's 99 has 1 ready message, and has had no consumer for 4 days",

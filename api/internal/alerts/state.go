@@ -11,8 +11,8 @@ import (
 	"leat/queries"
 )
 
-// mostFindings is the maximum number of findings per alert.
-const mostFindings = 10
+// maxFindings is the maximum number of findings per alert.
+const maxFindings = 10
 
 // State is the input for evaluating the alert rules.
 type State struct {
@@ -82,7 +82,7 @@ func (s *State) Firing(check string) []api.Alert {
 		}
 		slices.SortStableFunc(found, func(a, b finding) int { return cmp.Compare(b.size, a.size) })
 		alert := api.Alert{Name: rule.Name, Title: rule.title, Notice: rule.notice, Count: len(found)}
-		for _, f := range found[:min(len(found), mostFindings)] {
+		for _, f := range found[:min(len(found), maxFindings)] {
 			alert.Findings = append(alert.Findings, api.Finding{Labels: f.labels, Detail: f.detail, Value: f.size, Fix: f.fix})
 		}
 		firing = append(firing, alert)

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	window = 10 * time.Second
-	most   = 20 // greatest number of lines of one kind in a window
+	window   = 10 * time.Second
+	maxLines = 20 // greatest number of lines of one kind in a window
 )
 
 // Log logs error responses. Create it with New.
@@ -101,13 +101,13 @@ func (b *budget) take() bool {
 		time.AfterFunc(window, b.end)
 	}
 	b.used++
-	return b.used <= most
+	return b.used <= maxLines
 }
 
 // end ends the window, and logs how many lines were left out.
 func (b *budget) end() {
 	b.mu.Lock()
-	leftOut := b.used - most
+	leftOut := b.used - maxLines
 	b.used = 0
 	b.mu.Unlock()
 	if leftOut > 0 {

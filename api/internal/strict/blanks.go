@@ -9,10 +9,10 @@ import (
 	"leat/eventstore"
 )
 
-// widening lists the configuration settings that lift a restriction if left blank, each with that consequence. In a
+// unrestrictedIfBlank lists the configuration settings that lift a restriction if left blank, each with that consequence. In a
 // path, * matches any name or list item. Such blanks are rejected because they are usually mistakes: a pattern that
 // begins with #, which YAML reads as a comment, or an unset template variable. An explicit null is accepted.
-var widening = []struct {
+var unrestrictedIfBlank = []struct {
 	path    []string
 	meaning string
 	harms   func(parent []member, blank member) bool // reports whether this blank value is an error; nil means always
@@ -71,9 +71,9 @@ func isBlank(n *yaml.Node) bool {
 
 // blanks returns an error for each blank YAML value that would lift a restriction, such as a link's filter.
 func blanks(root *yaml.Node) (faults []eventstore.Error) {
-	for _, rule := range widening {
+	for _, rule := range unrestrictedIfBlank {
 		(&translation{}).visit(root, rule.path, nil, func(names []string, parent []member, m member) {
-			if len(faults) < mostFaults && isBlank(m.value) && (rule.harms == nil || rule.harms(parent, m)) {
+			if len(faults) < maxFaults && isBlank(m.value) && (rule.harms == nil || rule.harms(parent, m)) {
 				faults = append(faults, eventstore.Error{
 					Code: eventstore.InvalidField, Index: -1, Line: m.key.Line, Field: shorten(strings.Join(names, ".")),
 					Message: "is blank, so " + rule.meaning + `. Give it a value or remove it. A value that begins with # needs quotes, as in "#.paid"`,

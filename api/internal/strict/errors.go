@@ -69,15 +69,15 @@ func refused(data []byte, err *json.SemanticError) error {
 	}
 	if errors.Is(err, json.ErrUnknownName) {
 		name := shorten(err.JSONPointer.LastToken())
-		e := fault(eventstore.UnknownField, err.JSONPointer.Parent(), "is not a field here"+others(name, err.GoType))
+		e := fault(eventstore.UnknownField, err.JSONPointer.Parent(), "is not a field here"+suggestFields(name, err.GoType))
 		e.Field = shorten(strings.TrimPrefix(e.Field+"."+name, "."))
 		return e
 	}
-	return fault(eventstore.InvalidField, err.JSONPointer, rule(data, err))
+	return fault(eventstore.InvalidField, err.JSONPointer, acceptedValues(data, err))
 }
 
-// rule describes the values that a field accepts, for an error message.
-func rule(data []byte, err *json.SemanticError) string {
+// acceptedValues describes the values that a field accepts, for an error message.
+func acceptedValues(data []byte, err *json.SemanticError) string {
 	kind := kindOf(err.JSONKind)
 	into := reflect.New(err.GoType).Interface()
 	if errors.Is(err, errNull) {
@@ -123,8 +123,8 @@ func rule(data []byte, err *json.SemanticError) string {
 	}
 }
 
-// others names the field that the caller probably meant, or else all fields.
-func others(name string, t reflect.Type) string {
+// suggestFields names the field that the caller probably meant, or else all fields.
+func suggestFields(name string, t reflect.Type) string {
 	names := make([]string, t.NumField())
 	nearest, least := "", 1+len(name)/3
 	for i := range names {

@@ -51,10 +51,10 @@ func countValues() func(*jsontext.Decoder, any) error {
 	}
 }
 
-// counted decodes one value with limits on list lengths, inside a request that is otherwise decoded without them.
-type counted[T any] struct{ value T }
+// limitedValue decodes one value with limits on list lengths, inside a request that is otherwise decoded without them.
+type limitedValue[T any] struct{ value T }
 
-func (c *counted[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
+func (c *limitedValue[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
 	return json.UnmarshalDecode(from, &c.value, longOptions)
 }
 
@@ -68,8 +68,8 @@ func commas(data []byte) int { return bytes.Count(data, []byte{','}) }
 // stored in *versions.
 func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*T) error) error {
 	var request struct {
-		Messages         streamed[T]                `json:"messages"`
-		ExpectedVersions counted[map[string]*int64] `json:"expectedVersions"`
+		Messages         streamedArray[T]                `json:"messages"`
+		ExpectedVersions limitedValue[map[string]*int64] `json:"expectedVersions"`
 	}
 	request.Messages.each = each
 	_, err := decode(data, &request, options)
@@ -80,14 +80,14 @@ func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*
 	return err
 }
 
-// streamed is an array that is never held as a whole.
-type streamed[T any] struct {
+// streamedArray is an array that is never held as a whole.
+type streamedArray[T any] struct {
 	each    func(*T) error
 	item    T
 	stopped error // the error that the callback returned
 }
 
-func (s *streamed[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
+func (s *streamedArray[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
 	if from.PeekKind() != jsontext.KindBeginArray {
 		return json.UnmarshalDecode(from, new([]T)) // accepts null, and reports the usual type error for anything else
 	}

@@ -19,33 +19,33 @@ import (
 // spellings are the JSON unmarshalers for the alternative notations that all input may use, such as a byte size written
 // as a string. Otherwise, JSON types are strict.
 var spellings = json.JoinUnmarshalers(
-	spelled(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) }),
-	spelled(`"`, "bytes", literal.Size),
-	spelled("tf", "paused", reason),
+	scalarUnmarshaler(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) }),
+	scalarUnmarshaler(`"`, "bytes", literal.Size),
+	scalarUnmarshaler("tf", "paused", reason),
 )
 
 // fileSpellings are lenient unmarshalers for configuration files. They convert a scalar to the type of its field,
 // whether or not it is quoted.
 var fileSpellings = json.JoinUnmarshalers(
-	spelled(`"0`, "", whole[int64]),
-	spelled(`"0`, "", whole[int]),
-	spelled(`"`, "", literal.Float),
-	spelled(`"0`, "", literal.Bool),
-	spelled("0", "", func(text string) (spec.Duration, error) {
+	scalarUnmarshaler(`"0`, "", parseInteger[int64]),
+	scalarUnmarshaler(`"0`, "", parseInteger[int]),
+	scalarUnmarshaler(`"`, "", literal.Float),
+	scalarUnmarshaler(`"0`, "", literal.Bool),
+	scalarUnmarshaler("0", "", func(text string) (spec.Duration, error) {
 		d, err := literal.Duration(text)
 		return spec.Duration(d), err
 	}),
-	spelled(`"0`, "paused", reason),
-	spelled("0", "", func(text string) (string, error) { return text, nil }),
-	spelled(`"`, "claims", func(text string) ([]string, error) { return []string{text}, nil }), // not split: a claim may contain commas
-	spelled(`"`, "", func(text string) ([]string, error) { return append([]string{}, literal.List(text)...), nil }),
+	scalarUnmarshaler(`"0`, "paused", reason),
+	scalarUnmarshaler("0", "", func(text string) (string, error) { return text, nil }),
+	scalarUnmarshaler(`"`, "claims", func(text string) ([]string, error) { return []string{text}, nil }), // not split: a claim may contain commas
+	scalarUnmarshaler(`"`, "", func(text string) ([]string, error) { return append([]string{}, literal.List(text)...), nil }),
 	json.UnmarshalFromFunc(namedList),
 )
 
 func reason(text string) (string, error) { return literal.Reason(text), nil }
 
-// whole parses an integer. It accepts 12.0, which templates produce, but not 12.000, which could mean twelve thousand.
-func whole[T int | int64](text string) (T, error) {
+// parseInteger parses an integer. It accepts 12.0, which templates produce, but not 12.000, which could mean twelve thousand.
+func parseInteger[T int | int64](text string) (T, error) {
 	n, err := literal.Int(strings.TrimSuffix(text, ".0"))
 	return T(n), err
 }
@@ -53,9 +53,9 @@ func whole[T int | int64](text string) (T, error) {
 // ruleError is an error whose text is ready for the user.
 type ruleError struct{ error }
 
-// spelled returns an unmarshaler that parses a T from scalars of the given JSON kinds, in the named field or, for "",
+// scalarUnmarshaler returns an unmarshaler that parses a T from scalars of the given JSON kinds, in the named field or, for "",
 // in all fields.
-func spelled[T any](kinds, field string, parse func(string) (T, error)) *json.Unmarshalers {
+func scalarUnmarshaler[T any](kinds, field string, parse func(string) (T, error)) *json.Unmarshalers {
 	return json.UnmarshalFromFunc(func(from *jsontext.Decoder, into *T) error {
 		if strings.IndexByte(kinds, byte(from.PeekKind())) < 0 || field != "" && !atField(from, field) {
 			return errors.ErrUnsupported

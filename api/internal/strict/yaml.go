@@ -18,17 +18,17 @@ import (
 
 // Limits of a YAML file. Aliases let a short file expand enormously.
 const (
-	mostFaults = 100 // problems listed in one error
-	mostLevels = 100 // nesting depth
-	mostSteps  = 2_000_000
-	mostText   = 16 << 20 // size as JSON in bytes, with aliases expanded
-	mostMarks  = 300_000  // limit on structural characters, such as : and [, which bounds the node count
-	markCost   = 1 << 10  // estimated memory for parsing and planning, per structural character
+	maxFaults      = 100 // problems listed in one error
+	maxLevels      = 100 // nesting depth
+	maxSteps       = 2_000_000
+	maxText        = 16 << 20 // size as JSON in bytes, with aliases expanded
+	maxPunctuation = 300_000  // limit on structural characters, such as : and [, which bounds the node count
+	markCost       = 1 << 10  // estimated memory for parsing and planning, per structural character
 )
 
-// marks counts the punctuation characters that can begin a YAML value or comment. The count bounds the number of nodes
+// countPunctuation counts the punctuation characters that can begin a YAML value or comment. The count bounds the number of nodes
 // that parsing would allocate, so an oversized file can be rejected first.
-func marks(data []byte) (n int) {
+func countPunctuation(data []byte) (n int) {
 	for i, c := range data {
 		if strings.IndexByte(",:[{?#", c) >= 0 || c == '-' && (i+1 == len(data) || data[i+1] <= ' ' || data[i+1] > '~') {
 			n++
@@ -39,9 +39,9 @@ func marks(data []byte) (n int) {
 
 // YAMLCost estimates the memory for decoding and using a file.
 func YAMLCost(data []byte) int64 {
-	cost := int64(4*len(data)) + int64(marks(data))*markCost
+	cost := int64(4*len(data)) + int64(countPunctuation(data))*markCost
 	if bytes.ContainsRune(data, '&') && bytes.ContainsRune(data, '*') { // YAML aliases can expand a small file to the maximum size
-		cost += 3 * mostText
+		cost += 3 * maxText
 	}
 	return cost
 }
@@ -51,13 +51,13 @@ func YAMLCost(data []byte) int64 {
 func DecodeYAML[T any](data []byte) (v T, err error) {
 	data = literal.Text(data)
 	defer func() { respell(reflect.ValueOf(&v), "") }()
-	if Valid(data) && commas(data) <= 2*mostMarks { // try the JSON parser first: YAML does not support all JSON escapes
-		if _, err = decode(data, &v, fileOptions); err == nil || marks(data) > mostMarks {
+	if Valid(data) && commas(data) <= 2*maxPunctuation { // try the JSON parser first: YAML does not support all JSON escapes
+		if _, err = decode(data, &v, fileOptions); err == nil || countPunctuation(data) > maxPunctuation {
 			return v, err
 		}
 	}
-	if marks(data) > mostMarks {
-		return v, eventstore.NewError(eventstore.PayloadTooLarge, "The file has more than %d values.", mostMarks)
+	if countPunctuation(data) > maxPunctuation {
+		return v, eventstore.NewError(eventstore.PayloadTooLarge, "The file has more than %d values.", maxPunctuation)
 	}
 	var file yaml.Node
 	if err := yaml.Load(data, &file); err != nil {
@@ -85,14 +85,14 @@ func fillSections(root *yaml.Node, t reflect.Type) {
 }
 
 func decodeNodes[T any](file *yaml.Node) (v T, err error) {
-	t := translation{wrong: map[*yaml.Node]bool{}}
+	t := translation{invalid: map[*yaml.Node]bool{}}
 	var faults []eventstore.Error
-	for total := 0; len(faults) < mostFaults && total < mostSteps; total += t.steps + len(t.text)/16 {
+	for total := 0; len(faults) < maxFaults && total < maxSteps; total += t.steps + len(t.text)/16 {
 		t.text, t.steps = t.text[:0], 0
 		t.write(file.Content[0], 0)
 		if t.full() {
 			return v, eventstore.NewError(eventstore.InvalidRequest,
-				"With its aliases expanded, the file exceeds %d levels, %d nodes or %d MiB.", mostLevels, mostSteps, mostText>>20)
+				"With its aliases expanded, the file exceeds %d levels, %d nodes or %d MiB.", maxLevels, maxSteps, maxText>>20)
 		}
 		var fresh T
 		at, err := decode(t.text, &fresh, fileOptions)
@@ -110,13 +110,13 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 		if at == "" {
 			break
 		}
-		t.wrong[found.value] = true // retry without this value to find the next error
+		t.invalid[found.value] = true // retry without this value to find the next error
 	}
 	faults = append(faults, blanks(file.Content[0])...)
 	if len(faults) == 0 {
 		return v, nil
 	}
-	faults = faults[:min(len(faults), mostFaults)]
+	faults = faults[:min(len(faults), maxFaults)]
 	first := faults[0]
 	if len(faults) > 1 {
 		first.Errors = faults
@@ -126,17 +126,17 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 
 // translation converts YAML to JSON, omitting the values that are marked as invalid.
 type translation struct {
-	text  []byte
-	wrong map[*yaml.Node]bool
-	steps int
+	text    []byte
+	invalid map[*yaml.Node]bool
+	steps   int
 }
 
-func (t *translation) full() bool { return t.steps > mostSteps || len(t.text) > mostText }
+func (t *translation) full() bool { return t.steps > maxSteps || len(t.text) > maxText }
 
 func (t *translation) write(n *yaml.Node, level int) {
 	t.steps++
-	if level > mostLevels {
-		t.steps = mostSteps + 1
+	if level > maxLevels {
+		t.steps = maxSteps + 1
 	}
 	if t.full() {
 		return
@@ -157,7 +157,7 @@ func (t *translation) write(n *yaml.Node, level int) {
 		t.close('}')
 	case yaml.SequenceNode:
 		t.text = append(t.text, '[')
-		for _, item := range t.right(n) {
+		for _, item := range t.validItems(n) {
 			t.write(item, level+1)
 			t.text = append(t.text, ',')
 		}
@@ -167,21 +167,21 @@ func (t *translation) write(n *yaml.Node, level int) {
 	}
 }
 
-// right returns the list items that are not marked as invalid.
-func (t *translation) right(list *yaml.Node) []*yaml.Node {
-	return slices.DeleteFunc(slices.Clone(list.Content), func(n *yaml.Node) bool { return t.wrong[n] })
+// validItems returns the list items that are not marked as invalid.
+func (t *translation) validItems(list *yaml.Node) []*yaml.Node {
+	return slices.DeleteFunc(slices.Clone(list.Content), func(n *yaml.Node) bool { return t.invalid[n] })
 }
 
-// place is the location of a value in the YAML source.
-type place struct {
+// sourceLocation is the location of a value in the YAML source.
+type sourceLocation struct {
 	value *yaml.Node
 	line  int
 	names []string
 }
 
 // find maps a JSON pointer to its location in the YAML source.
-func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
-	found := place{value: n, line: n.Line}
+func (t *translation) find(n *yaml.Node, at jsontext.Pointer) sourceLocation {
+	found := sourceLocation{value: n, line: n.Line}
 	tokens := slices.Collect(at.Tokens())
 	for depth, token := range tokens {
 		for found.value.Kind == yaml.AliasNode {
@@ -189,7 +189,7 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
 		}
 		if found.value.Kind == yaml.SequenceNode {
 			i, _ := strconv.Atoi(token) // within a list, the token is always an index
-			found.value = t.right(found.value)[i]
+			found.value = t.validItems(found.value)[i]
 			found.line = found.value.Line
 			continue
 		}
@@ -222,8 +222,8 @@ type member struct{ key, value *yaml.Node }
 // members appends the members of a mapping to list, followed by those from merge keys (<<) that it does not override.
 func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, level int) []member {
 	t.steps += 1 + len(n.Content)
-	if level > mostLevels || t.full() {
-		t.steps = mostSteps + 1
+	if level > maxLevels || t.full() {
+		t.steps = maxSteps + 1
 		return nil
 	}
 	switch n.Kind {
@@ -245,7 +245,7 @@ func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, 
 		}
 		if key.ShortTag() == "!!merge" && value.Kind != yaml.ScalarNode {
 			merged = append(merged, value)
-		} else if !has[keyOf(key)] && !t.wrong[value] {
+		} else if !has[keyOf(key)] && !t.invalid[value] {
 			list = append(list, member{key, value})
 		}
 	}

@@ -40,8 +40,8 @@ type Coalescer[J Job] struct {
 	gatherer Gatherer
 }
 
-// overdue is the running time after which a batch is assumed to be blocked by a lock.
-const overdue = 20 * time.Millisecond
+// blockedAfter is the running time after which a batch is assumed to be blocked by a lock.
+const blockedAfter = 20 * time.Millisecond
 
 // Job is a request that can share a transaction.
 type Job interface {
@@ -79,7 +79,7 @@ func (c *Coalescer[J]) Submit(ctx context.Context, j J) error {
 		c.handOver()
 		return mine.err
 	}
-	if c.running == 0 || (c.running < c.Parallel && (c.items >= c.MinItems || time.Since(c.started) > overdue)) {
+	if c.running == 0 || (c.running < c.Parallel && (c.items >= c.MinItems || time.Since(c.started) > blockedAfter)) {
 		c.running++
 		c.Start(c.runBatches)
 	}

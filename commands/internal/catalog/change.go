@@ -200,24 +200,24 @@ func withClientField(err error) error {
 	return err
 }
 
-// existing is a change to an existing object that needs no further validation, such as a deletion.
-type existing struct {
-	op      string // a verb and a noun, such as delete_user
-	name    string
-	missing eventstore.Code // error code to return if the name is not even valid
-	offset  int64           // the offset to skip, for SkipRelay and SkipMirror
+// objectChange is a change to an existing object that needs no further validation, such as a deletion.
+type objectChange struct {
+	op           string // a verb and a noun, such as delete_user
+	name         string
+	notFoundCode eventstore.Code // error code to return if the name is not even valid
+	offset       int64           // the offset to skip, for SkipRelay and SkipMirror
 }
 
-func (c existing) encode(f *check.Faults) request {
+func (c objectChange) encode(f *check.Faults) request {
 	if len(c.name) > check.MaxLabel || !check.Storable(c.name) {
 		_, noun, _ := strings.Cut(c.op, "_")
-		f.Add(c.missing, -1, "", "There is no %s %.300q.", noun, c.name)
+		f.Add(c.notFoundCode, -1, "", "There is no %s %.300q.", noun, c.name)
 	}
 	return request{"op": c.op, "name": c.name, "offset": c.offset}
 }
 
-// optional returns nil for the zero value, which SQL reads as null.
-func optional[T comparable](value T) *T {
+// nullIfZero returns nil for the zero value, which SQL reads as null.
+func nullIfZero[T comparable](value T) *T {
 	var zero T
 	if value == zero {
 		return nil
@@ -233,8 +233,8 @@ func interval(d time.Duration) *string {
 	return new(fmt.Sprintf("%.6f seconds", d.Seconds()))
 }
 
-// document wraps raw JSON for a request. Empty input becomes null.
-func document(raw []byte) json.RawMessage {
+// rawJSONOrNull wraps raw JSON for a request. Empty input becomes null.
+func rawJSONOrNull(raw []byte) json.RawMessage {
 	if len(raw) == 0 {
 		return nil
 	}
@@ -247,6 +247,6 @@ func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data 
 	if tx, ok := d.db.(stmt.Savepoints); ok {
 		d.db = tx.Tx // appended outside a savepoint, so that eventstore.Store.Transactions can group the changes with this event
 	}
-	r, err := first(d.Change(ctx, actor, request{"op": "note_configuration", "data": document(data)}))
+	r, err := first(d.Change(ctx, actor, request{"op": "note_configuration", "data": rawJSONOrNull(data)}))
 	return r.position, err
 }

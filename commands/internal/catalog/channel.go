@@ -107,7 +107,7 @@ func (c DeclareChannel) encode(f *check.Faults) request {
 	}
 	return request{
 		"op": "declare_channel", "name": spec.Name, "kind": spec.Kind, "mode": cmp.Or(spec.Mode, spec.Type, streamMode),
-		"policy": encodePolicy(f, spec.Policy), "client": request{"amqp": document(spec.AMQP), "durable_stream": spec.Durable},
+		"policy": encodePolicy(f, spec.Policy), "client": request{"amqp": rawJSONOrNull(spec.AMQP), "durable_stream": spec.Durable},
 	}
 }
 
@@ -131,7 +131,7 @@ type Precondition struct {
 }
 
 func (p Precondition) request(f *check.Faults, op, name string) request {
-	r := existing{op: op, name: name, missing: eventstore.ChannelNotFound}.encode(f)
+	r := objectChange{op: op, name: name, notFoundCode: eventstore.ChannelNotFound}.encode(f)
 	r["if"] = p
 	return r
 }

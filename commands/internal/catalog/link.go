@@ -105,9 +105,9 @@ func (c DeclareLink) encode(f *check.Faults) request {
 		f.Invalid(-1, "match.headers", "%v", err)
 	}
 	return request{
-		"op": "declare_link", "source": spec.Source, "target": spec.Target, "source_id": optional(c.SourceID), "target_id": optional(c.TargetID),
-		"match": optional(spec.Match.Type), "pattern": spec.Match.Pattern, "headers": document(spec.Match.Headers),
-		"header_mode": optional(spec.Match.Mode), "rewrite_key": spec.RewriteKey, "enabled": spec.Enabled,
+		"op": "declare_link", "source": spec.Source, "target": spec.Target, "source_id": nullIfZero(c.SourceID), "target_id": nullIfZero(c.TargetID),
+		"match": nullIfZero(spec.Match.Type), "pattern": spec.Match.Pattern, "headers": rawJSONOrNull(spec.Match.Headers),
+		"header_mode": nullIfZero(spec.Match.Mode), "rewrite_key": spec.RewriteKey, "enabled": spec.Enabled,
 	}
 }
 

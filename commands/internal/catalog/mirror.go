@@ -91,13 +91,13 @@ const maxMirrorTarget = 2000 // maximum length of a target URL, in bytes
 
 // DeleteMirror stops a mirror for good. What it has copied stays at the target.
 func (d Declarations) DeleteMirror(ctx context.Context, actor, name string) error {
-	_, err := d.Change(ctx, actor, existing{op: "delete_mirror", name: name, missing: eventstore.MirrorNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "delete_mirror", name: name, notFoundCode: eventstore.MirrorNotFound})
 	return err
 }
 
 // SkipMirror makes a mirror skip its next message, which must have this offset. Use it to resume a mirror that has
 // stopped at a message that the target rejects.
 func (d Declarations) SkipMirror(ctx context.Context, actor, name string, offset int64) error {
-	_, err := d.Change(ctx, actor, existing{op: "skip_mirror", name: name, missing: eventstore.MirrorNotFound, offset: offset})
+	_, err := d.Change(ctx, actor, objectChange{op: "skip_mirror", name: name, notFoundCode: eventstore.MirrorNotFound, offset: offset})
 	return err
 }

@@ -72,13 +72,13 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 func (d Declarations) DeleteRelay(ctx context.Context, actor, name string) error {
 	var f check.Faults
 	f.Name("name", name)
-	_, err := d.change(ctx, &f, actor, existing{op: "delete_relay", name: name, missing: eventstore.RelayNotFound})
+	_, err := d.change(ctx, &f, actor, objectChange{op: "delete_relay", name: name, notFoundCode: eventstore.RelayNotFound})
 	return err
 }
 
 // SkipRelay skips the next row, which must have this offset. Use it to resume a relay that has stopped at a row that
 // the channel rejects. A relay that deletes rows deletes this row too.
 func (d Declarations) SkipRelay(ctx context.Context, actor, name string, offset int64) error {
-	_, err := d.Change(ctx, actor, existing{op: "skip_relay", name: name, missing: eventstore.RelayNotFound, offset: offset})
+	_, err := d.Change(ctx, actor, objectChange{op: "skip_relay", name: name, notFoundCode: eventstore.RelayNotFound, offset: offset})
 	return err
 }

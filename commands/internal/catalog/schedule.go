@@ -77,6 +77,6 @@ func (d Declarations) firstRun(ctx context.Context, f *check.Faults, spec Schedu
 
 // DeleteSchedule deletes a schedule. Its messages stay.
 func (d Declarations) DeleteSchedule(ctx context.Context, actor, name string) error {
-	_, err := d.Change(ctx, actor, existing{op: "delete_schedule", name: name, missing: eventstore.ScheduleNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "delete_schedule", name: name, notFoundCode: eventstore.ScheduleNotFound})
 	return err
 }

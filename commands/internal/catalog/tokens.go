@@ -38,6 +38,6 @@ func (d Declarations) CreateToken(ctx context.Context, actor string, spec TokenS
 
 // RevokeToken revokes a token, and ends its sessions. It is idempotent.
 func (d Declarations) RevokeToken(ctx context.Context, actor, id string) error {
-	_, err := d.Change(ctx, actor, existing{op: "revoke_token", name: id, missing: eventstore.TokenNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "revoke_token", name: id, notFoundCode: eventstore.TokenNotFound})
 	return err
 }

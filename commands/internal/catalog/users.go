@@ -78,14 +78,14 @@ func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpe
 // AlterUser changes a user. A new password ends the sessions and tickets of the user.
 func (d Declarations) AlterUser(ctx context.Context, actor, name string, patch UserPatch) error {
 	var f check.Faults
-	user := existing{op: "alter_user", name: name, missing: eventstore.UserNotFound}.encode(&f)
+	user := objectChange{op: "alter_user", name: name, notFoundCode: eventstore.UserNotFound}.encode(&f)
 	_, err := d.change(ctx, &f, actor, patch.encode(&f, user))
 	return err
 }
 
 // DeleteUser deletes a user with its permissions, tokens and sessions.
 func (d Declarations) DeleteUser(ctx context.Context, actor, name string) error {
-	_, err := d.Change(ctx, actor, existing{op: "delete_user", name: name, missing: eventstore.UserNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "delete_user", name: name, notFoundCode: eventstore.UserNotFound})
 	return err
 }
 

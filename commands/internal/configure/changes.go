@@ -17,21 +17,21 @@ import (
 	"leat/eventstore/spec"
 )
 
-// changing executes the changes of a plan.
-type changing struct {
+// planExecutor executes the changes of a plan.
+type planExecutor struct {
 	catalog.Declarations
 	db     stmt.Querier // the transaction in which the embedded Declarations runs
 	actor  string
 	force  bool // delete channels with their messages
 	to     spec.Configuration
-	now    declared
+	now    currentCatalog
 	links  map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
 	linked map[string]eventstore.LinkID  // the existing links
 	points map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
 }
 
-func (d declared) changing(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *changing {
-	work := &changing{
+func (d currentCatalog) newExecutor(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *planExecutor {
+	work := &planExecutor{
 		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, to: to, now: d,
 		links: map[string]spec.LinkSpec{}, linked: map[string]eventstore.LinkID{}, points: map[string]spec.PointSettings{},
 	}
@@ -50,16 +50,16 @@ func (d declared) changing(tx pgx.Tx, c catalog.Declarations, to spec.Configurat
 // itemKinds says how to carry out a change of each kind. Things are created in this order, and deleted in the reverse order.
 var itemKinds = []struct {
 	kind  string
-	carry func(c *changing, ctx context.Context, action string, change *spec.Change) error
+	carry func(c *planExecutor, ctx context.Context, action string, change *spec.Change) error
 }{
-	{aChannel, (*changing).channel},
-	{aLink, (*changing).link},
-	{aPoint, (*changing).point},
-	{aRelay, (*changing).relay},
-	{aMirror, (*changing).mirror},
-	{aSchedule, (*changing).schedule},
-	{aUser, (*changing).user},
-	{aVHost, (*changing).vhost},
+	{aChannel, (*planExecutor).channel},
+	{aLink, (*planExecutor).link},
+	{aPoint, (*planExecutor).point},
+	{aRelay, (*planExecutor).relay},
+	{aMirror, (*planExecutor).mirror},
+	{aSchedule, (*planExecutor).schedule},
+	{aUser, (*planExecutor).user},
+	{aVHost, (*planExecutor).vhost},
 }
 
 func kindIndex(kind string) int {
@@ -96,7 +96,7 @@ func (s step) rank() int {
 }
 
 // applyChanges applies every change that it can, and records the error on each of the others.
-func (c *changing) applyChanges(ctx context.Context, changes []spec.Change) error {
+func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) error {
 	var steps []step
 	for i := range changes {
 		change := &changes[i]
@@ -151,7 +151,7 @@ func refusalOf(changes []spec.Change) error {
 }
 
 // note records the applied configuration in the log, if anything has changed.
-func (c *changing) note(ctx context.Context, before, after applied, changes []spec.Change) (eventstore.Position, error) {
+func (c *planExecutor) note(ctx context.Context, before, after applied, changes []spec.Change) (eventstore.Position, error) {
 	same := before.file() == after.file() && slices.Equal(before.Unlisted, after.Unlisted)
 	if same && !slices.ContainsFunc(changes, func(c spec.Change) bool { return c.Action != spec.ActionKeep }) {
 		return 0, nil
@@ -163,13 +163,13 @@ func (c *changing) note(ctx context.Context, before, after applied, changes []sp
 	return c.NoteConfiguration(ctx, c.actor, data)
 }
 
-func (c *changing) channel(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) channel(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.to.Channels[name]
 	change.Warning = s.Policy.Warning()
 	switch action {
 	case spec.ActionDelete:
-		return c.dropping(ctx, change, catalog.DeleteChannel{Name: name, Force: c.force})
+		return c.applyDestructive(ctx, change, catalog.DeleteChannel{Name: name, Force: c.force})
 	case spec.ActionCreate:
 		s.Policy.DeadLetterTo = nil // the dead-letter channel may not be declared yet
 		channel, err := ChannelSpec(name, s)
@@ -185,15 +185,15 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 	if err := c.policyArguments(ctx, name); err != nil {
 		return err
 	}
-	if err := c.dropping(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.now.complete(s).Policy)}); err != nil {
+	if err := c.applyDestructive(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.now.complete(s).Policy)}); err != nil {
 		return err
 	}
 	return c.attributes(ctx, name)
 }
 
-// dropping applies a change that may drop messages, and records how many. Without force, dropping any makes the
+// applyDestructive applies a change that may drop messages, and records how many. Without force, dropping any makes the
 // configuration fail.
-func (c *changing) dropping(ctx context.Context, change *spec.Change, command catalog.Change) error {
+func (c *planExecutor) applyDestructive(ctx context.Context, change *spec.Change, command catalog.Change) error {
 	changed, err := c.Change(ctx, c.actor, command)
 	if err != nil {
 		return InPolicy(err)
@@ -210,7 +210,7 @@ func (c *changing) dropping(ctx context.Context, change *spec.Change, command ca
 	return refusal
 }
 
-func (c *changing) link(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) link(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.links[name]
 	switch action {
@@ -228,7 +228,7 @@ func (c *changing) link(ctx context.Context, action string, change *spec.Change)
 }
 
 // relay applies a planned change to a relay. Like DeclareRelay, it rejects new settings for an existing one.
-func (c *changing) relay(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) relay(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	if action == spec.ActionDelete {
 		return c.DeleteRelay(ctx, c.actor, name)
@@ -240,7 +240,7 @@ func (c *changing) relay(ctx context.Context, action string, change *spec.Change
 	return err
 }
 
-func (c *changing) mirror(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) mirror(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	if action == spec.ActionDelete {
 		return c.DeleteMirror(ctx, c.actor, name)
@@ -252,7 +252,7 @@ func (c *changing) mirror(ctx context.Context, action string, change *spec.Chang
 	return err
 }
 
-func (c *changing) schedule(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) schedule(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	if action == spec.ActionDelete {
 		return c.DeleteSchedule(ctx, c.actor, name)
@@ -264,7 +264,7 @@ func (c *changing) schedule(ctx context.Context, action string, change *spec.Cha
 	return err
 }
 
-func (c *changing) user(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) user(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.to.Users[name]
 	role, permissions, claims := cmp.Or(s.Role, catalog.RoleApplication), Permissions(s.Permissions), append([]string{}, s.Claims...)

@@ -45,7 +45,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		if err != nil {
 			return err
 		}
-		now := declared{stored}
+		now := currentCatalog{stored}
 		before, err := now.last()
 		if err != nil {
 			return err
@@ -56,7 +56,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		} else if digest == "" {
 			return eventstore.NewError(eventstore.NotFound, "No configuration was applied yet.")
 		}
-		if err := before.recognize(ctx, tx, digest); err != nil {
+		if err := before.restoreDigest(ctx, tx, digest); err != nil {
 			return err
 		}
 		if !how.Users {
@@ -84,7 +84,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			}
 			return errPlanned
 		}
-		work := now.changing(tx, d, wanted, how)
+		work := now.newExecutor(tx, d, wanted, how)
 		if err := work.applyChanges(ctx, plan.Changes); err != nil {
 			return err
 		}
@@ -106,9 +106,9 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 const pseudonymSQL = `-- commands.pseudonym
 select leat_core.pseudonym($1)`
 
-// recognize restores a file's digest in the list of applied files if an erasure replaced it with a pseudonym, so that
+// restoreDigest restores a file's digest in the list of applied files if an erasure replaced it with a pseudonym, so that
 // the file is not applied twice.
-func (a applied) recognize(ctx context.Context, tx pgx.Tx, digest string) error {
+func (a applied) restoreDigest(ctx context.Context, tx pgx.Tx, digest string) error {
 	var alias string
 	if err := tx.QueryRow(ctx, pseudonymSQL, digest).Scan(&alias); err != nil {
 		return err
@@ -122,7 +122,7 @@ func (a applied) recognize(ctx context.Context, tx pgx.Tx, digest string) error 
 // Drift describes the configuration that was applied last, and counts the objects that differ from it. It
 // returns nil if none was applied.
 func Drift(c spec.Catalog) (*spec.Applied, error) {
-	now := declared{c}
+	now := currentCatalog{c}
 	last, err := now.last()
 	if err != nil || c.Applied == nil {
 		return nil, err

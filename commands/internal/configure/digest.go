@@ -32,8 +32,8 @@ var digestOrder = map[string]string{
 	"/users/*":                   "role permissions claims",
 }
 
-// verbatim lists the paths of user-supplied JSON, which is hashed without reordering its members.
-var verbatim = []string{"/links/*/match/headers", "/schedules/*/payload", "/schedules/*/headers"}
+// verbatimPaths lists the paths of user-supplied JSON, which is hashed without reordering its members.
+var verbatimPaths = []string{"/links/*/match/headers", "/schedules/*/payload", "/schedules/*/headers"}
 
 // digestOf identifies a configuration file, regardless of the order of struct fields.
 func digestOf(c spec.Configuration) string {
@@ -52,7 +52,7 @@ func ordered(path string, value json.RawMessage) []byte {
 		parts   [][]byte
 	)
 	switch {
-	case slices.Contains(verbatim, path):
+	case slices.Contains(verbatimPaths, path):
 		return value
 	case value[0] == '[' && json.Unmarshal(value, &items) == nil:
 		for _, item := range items {

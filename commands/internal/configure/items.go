@@ -29,12 +29,12 @@ const (
 // pausedSetting is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
 const pausedSetting = "policy.paused"
 
-// declared is the current catalog.
-type declared struct{ spec.Catalog }
+// currentCatalog is the current catalog.
+type currentCatalog struct{ spec.Catalog }
 
 // complete fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
 // at creation, so they are omitted.
-func (d declared) complete(s spec.ChannelSpec) spec.ChannelSpec {
+func (d currentCatalog) complete(s spec.ChannelSpec) spec.ChannelSpec {
 	if s.Kind, s.AMQP = cmp.Or(s.Kind, catalog.Queue), nil; s.Kind == catalog.Queue {
 		s.Mode = cmp.Or(s.Mode, catalog.Standard)
 	}
@@ -46,7 +46,7 @@ func (d declared) complete(s spec.ChannelSpec) spec.ChannelSpec {
 
 // linkName returns the name by which configuration plans identify a link. The name depends on the type of the source
 // channel, which is looked up in c first, and then among the existing channels.
-func (d declared) linkName(c spec.Configuration, s spec.LinkSpec) string {
+func (d currentCatalog) linkName(c spec.Configuration, s spec.LinkSpec) string {
 	source, ok := c.Channels[s.Source]
 	if !ok {
 		source = d.Channels[s.Source]
@@ -59,7 +59,7 @@ func (d declared) linkName(c spec.Configuration, s spec.LinkSpec) string {
 }
 
 // items returns what a configuration declares, with all defaults.
-func (d declared) items(c spec.Configuration) map[item]spec.Settings {
+func (d currentCatalog) items(c spec.Configuration) map[item]spec.Settings {
 	items := map[item]spec.Settings{}
 	known := map[spec.ChannelSpec]spec.Settings{} // cache, since thousands of channels may share the same spec
 	for name, s := range c.Channels {
@@ -110,7 +110,7 @@ func (d declared) items(c spec.Configuration) map[item]spec.Settings {
 }
 
 // checkLinks refuses a configuration that has a link twice.
-func (d declared) checkLinks(c spec.Configuration) error {
+func (d currentCatalog) checkLinks(c spec.Configuration) error {
 	seen := map[string]bool{}
 	for _, s := range c.Links {
 		name := d.linkName(c, s)

@@ -23,7 +23,7 @@ type applied struct {
 const maxAppliedFiles = 100
 
 // last returns the most recently applied configuration.
-func (d declared) last() (a applied, err error) {
+func (d currentCatalog) last() (a applied, err error) {
 	if d.Applied != nil {
 		err = json.Unmarshal(d.AppliedData, &a)
 	}
@@ -42,7 +42,7 @@ func (a applied) file() string {
 func (a applied) next(c spec.Configuration, file string, changes []spec.Change) applied {
 	next := applied{Configuration: c}
 	for _, it := range a.Unlisted {
-		if !mentions(c, it.Kind) {
+		if !hasSection(c, it.Kind) {
 			next.Unlisted = append(next.Unlisted, it)
 		}
 	}
@@ -82,8 +82,8 @@ func (a applied) next(c spec.Configuration, file string, changes []spec.Change) 
 
 // plan diffs the current catalog against a configuration. before is the last applied configuration. With prune, objects
 // that are no longer listed are deleted. governed is the configuration with its RabbitMQ policies applied.
-func (d declared) plan(before applied, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
-	changes, governed = []spec.Change{}, d.governed(before, c, prune)
+func (d currentCatalog) plan(before applied, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
+	changes, governed = []spec.Change{}, d.withPolicies(before, c, prune)
 	live, wanted := d.items(d.Configuration), d.items(governed)
 	blanks := map[spec.ChannelSpec]spec.Settings{}
 	for it, to := range wanted {
@@ -97,7 +97,7 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 			if it.Kind == aChannel {
 				s := spec.ChannelSpec{Kind: c.Channels[it.Name].Kind, Mode: c.Channels[it.Name].Mode}
 				if blanks[s] == nil {
-					blanks[s] = d.blank(s)
+					blanks[s] = d.newChannelBaseline(s)
 				}
 				from = blanks[s]
 			}
@@ -117,7 +117,7 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 		if it.Kind == aChannel {
 			_, listed = c.Channels[it.Name]
 		}
-		if listed || live[it] == nil || !mentions(c, it.Kind) {
+		if listed || live[it] == nil || !hasSection(c, it.Kind) {
 			continue
 		}
 		change := spec.Change{Action: spec.ActionKeep, Kind: it.Kind, Name: it.Name}
@@ -134,7 +134,7 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 
 // unmanagedLinks returns the links between the channels of c that neither a configuration nor Leat itself declared, and
 // that therefore route messages in ways that c does not show. governed is c with its RabbitMQ policies applied.
-func (d declared) unmanagedLinks(before applied, c, governed spec.Configuration) (names []string) {
+func (d currentCatalog) unmanagedLinks(before applied, c, governed spec.Configuration) (names []string) {
 	managed := map[item]bool{}
 	for _, it := range before.Unlisted {
 		managed[it] = true
@@ -160,8 +160,8 @@ func (d declared) unmanagedLinks(before applied, c, governed spec.Configuration)
 	return names
 }
 
-// blank returns the baseline against which a new channel is diffed, so that the plan lists only non-default settings.
-func (d declared) blank(s spec.ChannelSpec) spec.Settings {
+// newChannelBaseline returns the baseline against which a new channel is diffed, so that the plan lists only non-default settings.
+func (d currentCatalog) newChannelBaseline(s spec.ChannelSpec) spec.Settings {
 	settings := spec.SettingsOf(d.complete(s))
 	settings["kind"] = `"queue"`
 	if settings["mode"] != "" {
@@ -171,7 +171,7 @@ func (d declared) blank(s spec.ChannelSpec) spec.Settings {
 }
 
 // owned returns the objects that are managed by a configuration.
-func (a applied) owned(d declared) map[item]bool {
+func (a applied) owned(d currentCatalog) map[item]bool {
 	owned := map[item]bool{}
 	for it := range d.items(a.Configuration) {
 		owned[it] = true
@@ -182,9 +182,9 @@ func (a applied) owned(d declared) map[item]bool {
 	return owned
 }
 
-// mentions reports whether a configuration has a section, even an empty one, for a kind of object such as channels or
+// hasSection reports whether a configuration has a section, even an empty one, for a kind of object such as channels or
 // users.
-func mentions(c spec.Configuration, kind string) bool {
+func hasSection(c spec.Configuration, kind string) bool {
 	return kind == aChannel && c.Channels != nil || kind == aLink && c.Links != nil || kind == aVHost && c.VHosts != nil || kind == aPoint && c.Points != nil ||
 		kind == aRelay && c.Relays != nil || kind == aMirror && c.Mirrors != nil || kind == aSchedule && c.Schedules != nil || kind == aUser && c.Users != nil
 }

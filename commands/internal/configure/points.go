@@ -21,7 +21,7 @@ func checkPoints(c spec.Configuration) error {
 	return nil
 }
 
-func (c *changing) point(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) point(ctx context.Context, action string, change *spec.Change) error {
 	s := c.points[change.Name].Complete()
 	if action == spec.ActionDelete {
 		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)

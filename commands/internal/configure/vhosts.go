@@ -14,15 +14,15 @@ import (
 	"leat/eventstore/spec"
 )
 
-// governor computes the effects of RabbitMQ policies on channels.
-type governor struct {
-	declared
+// policyResolver computes the effects of RabbitMQ policies on channels.
+type policyResolver struct {
+	currentCatalog
 	holders   rabbitmq.Holders
 	now, next map[string]rabbitmq.VHost
 }
 
-func (d declared) governor() governor {
-	g := governor{declared: d, holders: rabbitmq.Holders{}, now: compile(d.VHosts)}
+func (d currentCatalog) newPolicyResolver() policyResolver {
+	g := policyResolver{currentCatalog: d, holders: rabbitmq.Holders{}, now: compile(d.VHosts)}
 	g.next = maps.Clone(g.now)
 	g.holders.Add(d.Channels)
 	g.holders.Reserve(maps.Keys(d.VHosts))
@@ -39,10 +39,10 @@ func compile(vhosts map[string]spec.VHostSpec) map[string]rabbitmq.VHost {
 
 func vhostOf(s spec.ChannelSpec) string { return cmp.Or(s.AMQP, &spec.AMQPSpec{}).VHost }
 
-// governed returns the configuration with its RabbitMQ policies applied. It includes unlisted channels that the
+// withPolicies returns the configuration with its RabbitMQ policies applied. It includes unlisted channels that the
 // policies change, and the links to alternate exchanges.
-func (d declared) governed(before applied, c spec.Configuration, prune bool) spec.Configuration {
-	g := d.governor()
+func (d currentCatalog) withPolicies(before applied, c spec.Configuration, prune bool) spec.Configuration {
+	g := d.newPolicyResolver()
 	maps.Copy(g.next, compile(c.VHosts))
 	if prune {
 		for it := range before.owned(d) {
@@ -75,7 +75,7 @@ func (d declared) governed(before applied, c spec.Configuration, prune bool) spe
 
 // alternateLinks returns the links that lead from the existing exchanges of c to their alternate exchanges, unless c lists them.
 // A new exchange, or one whose alternate exchange changes, gets its link from leat_core.connect_fallbacks.
-func (g governor) alternateLinks(c spec.Configuration) (links []spec.LinkSpec) {
+func (g policyResolver) alternateLinks(c spec.Configuration) (links []spec.LinkSpec) {
 	listed := map[string]bool{}
 	for _, s := range c.Links {
 		listed[g.linkName(c, s)] = true
@@ -94,7 +94,7 @@ func (g governor) alternateLinks(c spec.Configuration) (links []spec.LinkSpec) {
 }
 
 // alternateLink returns the link that Leat makes for an existing channel, if that is an exchange with an alternate exchange.
-func (d declared) alternateLink(name string) (link spec.LinkSpec, ok bool) {
+func (d currentCatalog) alternateLink(name string) (link spec.LinkSpec, ok bool) {
 	s := d.Channels[name]
 	if s.Kind != catalog.Exchange || s.AMQP == nil || s.AMQP.Fallback == "" {
 		return link, false
@@ -103,7 +103,7 @@ func (d declared) alternateLink(name string) (link spec.LinkSpec, ok bool) {
 }
 
 // listed returns a channel from the file with its RabbitMQ policy applied, which overrides the file's settings.
-func (g governor) listed(name string, s spec.ChannelSpec) spec.ChannelSpec {
+func (g policyResolver) listed(name string, s spec.ChannelSpec) spec.ChannelSpec {
 	live, exists := g.Channels[name]
 	vhost := cmp.Or(vhostOf(s), vhostOf(live))
 	if vhost == "" {
@@ -121,7 +121,7 @@ func (g governor) listed(name string, s spec.ChannelSpec) spec.ChannelSpec {
 
 // move switches a channel from one set of RabbitMQ policies to another, changing only the settings in which they
 // differ.
-func (g governor) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost) spec.ChannelSpec {
+func (g policyResolver) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost) spec.ChannelSpec {
 	d := rabbitmq.DeclarationOf(s.AMQP.VHost, name, s)
 	d.Exclusive = g.Exclusive[name]
 	was, is := from.Translate(d), to.Translate(d)
@@ -155,7 +155,7 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 	if !access {
 		all.Users, all.VHosts = nil, nil
 	}
-	g, implied := declared{c}.governor(), map[string]string{} // implied holds the alternate exchanges set by policies
+	g, implied := currentCatalog{c}.newPolicyResolver(), map[string]string{} // implied holds the alternate exchanges set by policies
 	all.Channels = maps.Clone(c.Channels)
 	for name, s := range c.Channels {
 		if vhost := vhostOf(s); c.Exclusive[name] {
@@ -178,7 +178,7 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 	return all
 }
 
-func (c *changing) vhost(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) vhost(ctx context.Context, action string, change *spec.Change) error {
 	command := catalog.DeleteVHost(change.Name)
 	if s := c.to.VHosts[change.Name]; action != spec.ActionDelete {
 		if _, err := rabbitmq.NewVHost(change.Name, s); err != nil {
@@ -191,7 +191,7 @@ func (c *changing) vhost(ctx context.Context, action string, change *spec.Change
 }
 
 // attributes updates an existing channel's virtual host, or its dead-letter or alternate exchange.
-func (c *changing) attributes(ctx context.Context, name string) error {
+func (c *planExecutor) attributes(ctx context.Context, name string) error {
 	s := c.to.Channels[name]
 	live, exists := c.now.Channels[name]
 	if !exists || vhostOf(s) == "" || vhostOf(s) == vhostOf(live) && s.AMQP.Fallback == live.AMQP.Fallback {
@@ -202,7 +202,7 @@ func (c *changing) attributes(ctx context.Context, name string) error {
 
 // policyArguments updates the AMQP arguments that a channel gets from policies. It runs before the settings change,
 // because the arguments determine which messages a new limit drops.
-func (c *changing) policyArguments(ctx context.Context, name string) error {
+func (c *planExecutor) policyArguments(ctx context.Context, name string) error {
 	s, live := c.to.Channels[name], c.now.Channels[name]
 	if vhostOf(s) == "" || vhostOf(s) != vhostOf(live) ||
 		maps.Equal(spec.SettingsOf(s.AMQP.PolicyArguments), spec.SettingsOf(live.AMQP.PolicyArguments)) {
@@ -213,7 +213,7 @@ func (c *changing) policyArguments(ctx context.Context, name string) error {
 	return c.alterAMQP(ctx, name, live)
 }
 
-func (c *changing) alterAMQP(ctx context.Context, name string, s spec.ChannelSpec) error {
+func (c *planExecutor) alterAMQP(ctx context.Context, name string, s spec.ChannelSpec) error {
 	a, err := checkAMQP(name, s)
 	if err != nil {
 		return err
@@ -238,9 +238,9 @@ func Amend(ctx context.Context, d catalog.Declarations, how Request, edit func(s
 		if err != nil {
 			return err
 		}
-		now := declared{stored}
+		now := currentCatalog{stored}
 		changes, wanted := now.plan(applied{}, to, false)
-		if err := now.changing(tx, d, wanted, how).applyChanges(ctx, changes); err != nil {
+		if err := now.newExecutor(tx, d, wanted, how).applyChanges(ctx, changes); err != nil {
 			return err
 		}
 		return refusalOf(changes)

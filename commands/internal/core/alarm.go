@@ -24,11 +24,11 @@ const maxCachedChannels = 100_000
 type Alarm struct {
 	rings chan struct{}
 
-	mu       sync.Mutex
-	set      bool
-	shortTTL map[eventstore.ChannelID]bool // whether each channel's TTL is shorter than SweepEvery
-	unknown  map[eventstore.ChannelID]struct{}
-	altered  int // number of times that shortTTL was invalidated
+	mu            sync.Mutex
+	set           bool
+	shortTTL      map[eventstore.ChannelID]bool // whether each channel's TTL is shorter than SweepEvery
+	unknown       map[eventstore.ChannelID]struct{}
+	invalidations int // number of times that shortTTL was invalidated
 }
 
 // NewAlarm returns an alarm that is not set.
@@ -76,7 +76,7 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 		case id == eventstore.AnyChannel || len(a.shortTTL)+len(a.unknown) >= maxCachedChannels:
 			clear(a.shortTTL)
 			clear(a.unknown)
-			a.altered++
+			a.invalidations++
 		case !known:
 			a.unknown[id] = struct{}{}
 		case !short:
@@ -91,11 +91,11 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 func (a *Alarm) Unknown() (channels []eventstore.ChannelID, learn func(short []eventstore.ChannelID)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	channels, altered := slices.Collect(maps.Keys(a.unknown)), a.altered
+	channels, altered := slices.Collect(maps.Keys(a.unknown)), a.invalidations
 	return channels, func(short []eventstore.ChannelID) {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		if a.altered != altered {
+		if a.invalidations != altered {
 			return
 		}
 		for _, id := range channels {

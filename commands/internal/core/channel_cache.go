@@ -31,10 +31,10 @@ type Channel struct {
 // deleted the channel. Then the SQL functions refuse its id, and the command reads the
 // channel again. When the settings of a channel change, all brokers forget all entries.
 type ChannelCache struct {
-	mu        sync.RWMutex
-	byName    map[string]Channel
-	names     map[eventstore.ChannelID]string // includes deleted channels
-	forgotten int                             // number of invalidations so far
+	mu            sync.RWMutex
+	byName        map[string]Channel
+	names         map[eventstore.ChannelID]string // includes deleted channels
+	invalidations int                             // number of invalidations so far
 }
 
 // NewChannelCache returns an empty cache.
@@ -66,7 +66,7 @@ func (c *ChannelCache) FindQueue(ctx context.Context, db stmt.Querier, name stri
 func (c *ChannelCache) Find(ctx context.Context, db stmt.Querier, name string) (Channel, error) {
 	c.mu.RLock()
 	ch, ok := c.byName[name]
-	forgotten := c.forgotten
+	forgotten := c.invalidations
 	c.mu.RUnlock()
 	if ok {
 		return ch, nil
@@ -85,7 +85,7 @@ func (c *ChannelCache) Find(ctx context.Context, db stmt.Querier, name string) (
 	}
 	if _, inTx := db.(pgx.Tx); !inTx { // cache only outside transactions, which may see a channel that never commits
 		c.mu.Lock()
-		if c.forgotten == forgotten { // do not cache a result that raced with an invalidation
+		if c.invalidations == forgotten { // do not cache a result that raced with an invalidation
 			c.byName[name] = ch
 		}
 		c.mu.Unlock()
@@ -119,7 +119,7 @@ func (c *ChannelCache) NameOf(ctx context.Context, db stmt.Querier, id eventstor
 func (c *ChannelCache) Forget(name string) {
 	c.mu.Lock()
 	delete(c.byName, name)
-	c.forgotten++
+	c.invalidations++
 	c.mu.Unlock()
 }
 
@@ -128,6 +128,6 @@ func (c *ChannelCache) ForgetAll() {
 	c.mu.Lock()
 	clear(c.byName)
 	clear(c.names)
-	c.forgotten++
+	c.invalidations++
 	c.mu.Unlock()
 }

@@ -31,11 +31,11 @@ func (dl *Deliverer) Ack(ctx context.Context, req SettleRequest) (SettleResult, 
 func (dl *Deliverer) ackSettlement(ctx context.Context, s settlement) (SettleResult, error) {
 	began := time.Now()
 	done, err := dl.ack(ctx, s)
-	return dl.acked(ctx, done, began, err)
+	return dl.afterAck(ctx, done, began, err)
 }
 
-// acked does the follow-up work after an ack's transaction, whose outcome is err.
-func (dl *Deliverer) acked(ctx context.Context, done *ackJob, began time.Time, err error) (SettleResult, error) {
+// afterAck does the follow-up work after an ack's transaction, whose outcome is err.
+func (dl *Deliverer) afterAck(ctx context.Context, done *ackJob, began time.Time, err error) (SettleResult, error) {
 	s := done.settlement
 	dl.env.Traces.Settle(ctx, "ack", s.channel.Name, began, s.receipts, err)
 	if err != nil {
@@ -103,19 +103,19 @@ func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
 	})
 }
 
-// place is the index of a settlement in a batch, and of a receipt in that settlement.
-type place struct{ settlement, receipt int }
+// receiptIndex is the index of a settlement in a batch, and of a receipt in that settlement.
+type receiptIndex struct{ settlement, receipt int }
 
 // ackOrder sorts the receipts of a batch as leat_core.ack_many needs them: by channel, actor,
 // delivery and message.
-func ackOrder(batch []*ackJob) []place {
-	var order []place
+func ackOrder(batch []*ackJob) []receiptIndex {
+	var order []receiptIndex
 	for i, s := range batch {
 		for j := range s.receipts {
-			order = append(order, place{i, j})
+			order = append(order, receiptIndex{i, j})
 		}
 	}
-	compare := func(a, b place) int {
+	compare := func(a, b receiptIndex) int {
 		s, t := batch[a.settlement], batch[b.settlement]
 		r, u := s.receipts[a.receipt], t.receipts[b.receipt]
 		return cmp.Or(
@@ -141,7 +141,7 @@ type ackColumns struct {
 	fifo       bool // at least one channel is a FIFO queue
 }
 
-func newAckColumns(batch []*ackJob, order []place) *ackColumns {
+func newAckColumns(batch []*ackJob, order []receiptIndex) *ackColumns {
 	c := &ackColumns{messages: make([]int64, 0, len(order))}
 	var last *ackJob
 	for _, p := range order {

@@ -47,7 +47,7 @@ func (dl *Deliverer) AckAndPoll(ctx context.Context, receipts []string, req Poll
 // runs as a separate command.
 func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollRequest) (PollResult, error) {
 	began := time.Now()
-	tried, err := dl.carry(ctx, s, req, began)
+	tried, err := dl.tryAckWithPoll(ctx, s, req, began)
 	if err != nil {
 		return PollResult{}, err
 	}
@@ -75,14 +75,14 @@ type attempt struct {
 	err        error
 }
 
-// carry has the queue's dispatcher run the acks and the poll in one transaction, if it can do so right away. It fails
+// tryAckWithPoll has the queue's dispatcher run the acks and the poll in one transaction, if it can do so right away. It fails
 // only if the context ends.
-func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, began time.Time) (attempt, error) {
+func (dl *Deliverer) tryAckWithPoll(ctx context.Context, s settlement, req PollRequest, began time.Time) (attempt, error) {
 	w := newWaiter(req, began.Add(req.Wait))
 	w.ack = &ackJob{settlement: s}
 	// A poll with a key filter cannot share the acks' transaction: it may wait for a lock that must be taken before
 	// theirs.
-	if usable := !w.filters() && !dl.crowded(s.channel) && dl.tracker.Touch(ctx, s.channel, 0) == nil; !usable {
+	if usable := !w.filters() && !dl.hasLargeClaims(s.channel) && dl.tracker.Touch(ctx, s.channel, 0) == nil; !usable {
 		return attempt{}, nil
 	}
 	_, hasDeadline := ctx.Deadline()
@@ -94,7 +94,7 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 		case <-w.done:
 			return d.attemptOf(ctx, w), nil
 		case <-failFast.C:
-			if d.recall(w) {
+			if d.cancelPoll(w) {
 				return attempt{}, nil
 			}
 		case <-ctx.Done():
@@ -104,13 +104,13 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 	}
 }
 
-// crowded reports whether a FIFO queue is busy with large claims, which run one at a time. FIFO acks cost almost as
+// hasLargeClaims reports whether a FIFO queue is busy with large claims, which run one at a time. FIFO acks cost almost as
 // much, so they then run in a separate transaction, in parallel with the claim instead of before it.
-func (dl *Deliverer) crowded(ch core.Channel) bool {
+func (dl *Deliverer) hasLargeClaims(ch core.Channel) bool {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	d := dl.dispatchers[ch.ID]
-	return ch.FIFO && d != nil && d.running && d.large
+	return ch.FIFO && d != nil && d.running && d.lastClaimLarge
 }
 
 // attemptOf returns the result of a completed ack-and-poll request. If the caller's context has ended, it releases the
@@ -131,17 +131,17 @@ func (d *dispatcher) attemptOf(ctx context.Context, w *waiter) attempt {
 // runs them separately.
 func (dl *Deliverer) finishAck(ctx context.Context, s settlement, tried attempt, began time.Time) (SettleResult, error) {
 	if tried.acks != nil {
-		return dl.acked(ctx, tried.acks, began, nil)
+		return dl.afterAck(ctx, tried.acks, began, nil)
 	}
 	result, err := dl.ackSettlement(ctx, s)
-	if err != nil && uncertain(tried.err) {
+	if err != nil && mayHaveCommitted(tried.err) {
 		err = stmt.MaybeExecuted(err)
 	}
 	return result, err
 }
 
-// recall removes a waiting poll, unless messages are being leased for it right now.
-func (d *dispatcher) recall(w *waiter) bool {
+// cancelPoll removes a waiting poll, unless messages are being leased for it right now.
+func (d *dispatcher) cancelPoll(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	if w.completed || w.claiming {
@@ -151,14 +151,14 @@ func (d *dispatcher) recall(w *waiter) bool {
 	return true
 }
 
-// carries reports whether the waiter has acks that have not committed.
-func (w *waiter) carries() bool { return w.ack != nil && !w.ack.committed }
+// hasPendingAcks reports whether the waiter has acks that have not committed.
+func (w *waiter) hasPendingAcks() bool { return w.ack != nil && !w.ack.committed }
 
-// carried returns the acks that were sent with these polls, to commit together with their deliveries. It also rewinds
+// pendingAcks returns the acks that were sent with these polls, to commit together with their deliveries. It also rewinds
 // the queue scan to the acked messages, because a FIFO key's next message may directly follow them.
-func (d *dispatcher) carried(group []*waiter) (acks []*ackJob) {
+func (d *dispatcher) pendingAcks(group []*waiter) (acks []*ackJob) {
 	for _, w := range group {
-		if !w.carries() {
+		if !w.hasPendingAcks() {
 			continue
 		}
 		acks = append(acks, w.ack)
@@ -177,7 +177,7 @@ func (d *dispatcher) dismissCarriers(line []*waiter) []*waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	return slices.DeleteFunc(line, func(w *waiter) bool {
-		if !w.left && w.carries() {
+		if !w.left && w.hasPendingAcks() {
 			d.respond(w, nil)
 		}
 		return w.left

@@ -21,13 +21,13 @@ import (
 // claimJob is a claim: one query that leases messages to several waiting polls, in order. The polls either all filter
 // by the same routing keys, or all accept any message.
 type claimJob struct {
-	channel core.Channel
-	waiters []*waiter
-	from    *bounds              // where the scan begins; nil: a full scan
-	grain   int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
-	likely  int                  // how many messages the claim will probably find
-	settled *eventstore.Position // if not nil, receives the position up to which the log was final before the query
-	commit  *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
+	channel  core.Channel
+	waiters  []*waiter
+	from     *scanBounds          // where the scan begins; nil: a full scan
+	quantum  int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
+	expected int                  // how many messages the claim will probably find
+	settled  *eventstore.Position // if not nil, receives the position up to which the log was final before the query
+	commit   *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
 }
 
 func (c *claimJob) full() bool { return c.from == nil }
@@ -69,29 +69,29 @@ func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
 	}
 	return append(statements, stmt.Statement{
 		SQL:  claimSQL,
-		Args: []any{c.channel.ID, wants, leases, consumers, keys, c.from.array(), c.grain, mayStayOpen},
+		Args: []any{c.channel.ID, wants, leases, consumers, keys, c.from.array(), c.quantum, mayStayOpen},
 		Read: c.scan,
 	})
 }
 
-// conclude completes the deliveries after the commit: it loads large payloads and, for copies, the name of the original
+// completeDeliveries completes the deliveries after the commit: it loads large payloads and, for copies, the name of the original
 // channel. A message that exceeds the memory limit or cannot be read is set aside in waiter.excess, to be released.
 //
 // After an error, the polls get no messages. If the transaction did commit, its messages are redelivered when their
 // leases expire.
-func (c *claimJob) conclude(ctx context.Context, dl *Deliverer, err error) error {
+func (c *claimJob) completeDeliveries(ctx context.Context, dl *Deliverer, err error) error {
 	if err = c.commit.finish(c.waiters, err); err != nil {
 		return eventstore.FromPg(err)
 	}
 	err = errors.Join(c.nameSources(ctx, dl), readContents(ctx, dl.env.DB, c.waiters))
 	for _, w := range c.waiters {
-		w.cut(err != nil)
+		w.truncate(err != nil)
 	}
 	return eventstore.FromPg(err)
 }
 
-// cut truncates the waiter's deliveries at the first one whose payload was not loaded. If all is true, it keeps none.
-func (w *waiter) cut(all bool) {
+// truncate truncates the waiter's deliveries at the first one whose payload was not loaded. If all is true, it keeps none.
+func (w *waiter) truncate(all bool) {
 	n := slices.IndexFunc(w.deliveries, func(d Delivery) bool { return all || d.Payload == nil })
 	if n < 0 {
 		return
@@ -146,8 +146,8 @@ func (c *claimJob) scan(rows pgx.Rows) error {
 		}
 		w := c.waiters[row.request-1]
 		if w.deliveries == nil {
-			w.deliveries = make([]Delivery, 0, min(w.want, c.likely+1))
-			w.ends = time.Now().Add(row.leaseUntil.Sub(row.read))
+			w.deliveries = make([]Delivery, 0, min(w.want, c.expected+1))
+			w.leaseEnd = time.Now().Add(row.leaseUntil.Sub(row.read))
 		}
 		d, err := row.convert(c.channel)
 		w.deliveries = append(w.deliveries, d)
@@ -263,13 +263,13 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 	return err
 }
 
-// bounds holds the message ID at which a delivery query starts its scan for each priority, indexed by 9 - priority.
+// scanBounds holds the message ID at which a delivery query starts its scan for each priority, indexed by 9 - priority.
 // Starting there skips the dead index entries of messages delivered long ago, which PostgreSQL keeps while any session
 // holds an old snapshot.
-type bounds [check.MaxPriority + 1]int64
+type scanBounds [check.MaxPriority + 1]int64
 
 // array returns the scan's start IDs as an argument for leat_core.claim.
-func (b *bounds) array() []int64 {
+func (b *scanBounds) array() []int64 {
 	if b == nil {
 		return nil
 	}
@@ -279,7 +279,7 @@ func (b *bounds) array() []int64 {
 // last returns a message ID that scans have reached at some priority and all higher ones: the nonzero scan start of the
 // lowest priority, or 0 if there is none. An empty scan is no proof of such progress, because the queue may have been
 // paused.
-func (b *bounds) last() int64 {
+func (b *scanBounds) last() int64 {
 	for _, id := range slices.Backward(b[:]) {
 		if id != 0 {
 			return id
@@ -290,20 +290,20 @@ func (b *bounds) last() int64 {
 
 // lower rewinds the scan's start IDs to a message that may be ready again. Its priority is unknown, so all priorities
 // are rewound.
-func (b *bounds) lower(message int64) {
+func (b *scanBounds) lower(message int64) {
 	for rank := range b {
 		b[rank] = min(b[rank], message)
 	}
 }
 
-// follow advances each priority's scan start to the first message just leased at that priority. Earlier messages are
+// advance advances each priority's scan start to the first message just leased at that priority. Earlier messages are
 // gone or leased to another consumer. A FIFO queue has only one priority.
 //
 // The start is capped at the given position, up to which the log was final before the query, because later messages may
 // still be uncommitted. Otherwise a scan could miss such a message, and deliver a later one from the same publisher
 // first.
-func (b *bounds) follow(waiters []*waiter, fifo bool, settled eventstore.Position) {
-	var seen bounds
+func (b *scanBounds) advance(waiters []*waiter, fifo bool, settled eventstore.Position) {
+	var seen scanBounds
 	for _, w := range waiters {
 		for i := range w.deliveries {
 			d := &w.deliveries[i]

@@ -45,8 +45,8 @@ func (dl *Deliverer) PollDirectly(ctx context.Context, req PollRequest) ([]Deliv
 	}
 	w := newWaiter(req, time.Time{})
 	w.want = req.Max
-	job := &claimJob{channel: ch, waiters: []*waiter{w}, grain: 1}
-	err = job.conclude(ctx, dl, stmt.Run(ctx, dl.env.DB, job.claim(true)...))
+	job := &claimJob{channel: ch, waiters: []*waiter{w}, quantum: 1}
+	err = job.completeDeliveries(ctx, dl, stmt.Run(ctx, dl.env.DB, job.claim(true)...))
 	if err == nil && len(w.excess) > 0 {
 		err = dl.releaseMany(ctx, ch.ID, w.excess, req.Consumer)
 	}

@@ -40,25 +40,25 @@ type ConsumeRequest struct {
 // Next must not be called concurrently with itself, but the other methods may run alongside it. A Consumer belongs to
 // one queue, and ends when that queue is deleted.
 type Consumer struct {
-	deliverer *Deliverer
-	channel   core.Channel
-	request   ConsumeRequest
-	lease     time.Duration // fixed when the consumer starts
-	expires   bool          // the queue has a message TTL
-	tries     int           // the queue's maxDeliveries when the consumer started
-	leave     func()
-	through   eventstore.Connection // fixed when the consumer starts
-	changed   chan struct{}         // signals that the free space in the prefetch window has changed
-	lost      atomic.Pointer[error] // why the consumer has to end
-	timeout   atomic.Int64          // the queue's processing timeout, as a time.Duration; watchUses updates it
-	policy    atomic.Int64          // the queue's current lease, as a time.Duration; watchUses updates it
-	onTimeout atomic.Pointer[func()]
-	paused    atomic.Bool
-	releasing atomic.Int32 // calls of Release that are running
+	deliverer     *Deliverer
+	channel       core.Channel
+	request       ConsumeRequest
+	lease         time.Duration // fixed when the consumer starts
+	hasTTL        bool          // the queue has a message TTL
+	maxDeliveries int           // the queue's maxDeliveries when the consumer started
+	leave         func()
+	connection    eventstore.Connection // fixed when the consumer starts
+	changed       chan struct{}         // signals that the free space in the prefetch window has changed
+	endErr        atomic.Pointer[error] // why the consumer has to end
+	timeout       atomic.Int64          // the queue's processing timeout, as a time.Duration; watchUses updates it
+	queueLease    atomic.Int64          // the queue's current lease, as a time.Duration; watchUses updates it
+	onTimeout     atomic.Pointer[func()]
+	paused        atomic.Bool
+	releasing     atomic.Int32 // calls of Release that are running
 
 	// Guarded by uses.mu.
-	use     *queueUse
-	arrived *time.Time // when the consumer registered, by the database's clock
+	use          *queueUse
+	registeredAt *time.Time // when the consumer registered, by the database's clock
 
 	// Only Next and Close use these fields, which have one caller at a time.
 	dispatcher *dispatcher
@@ -75,7 +75,7 @@ type Consumer struct {
 	silence       silence
 	held          longHold
 	waiting       bool          // Next is running
-	hurry         chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
+	flushNow      chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
 }
 
 const consumeSQL = `-- commands.consume
@@ -115,7 +115,7 @@ func (c *Consumer) begin(ctx context.Context) error {
 	if c.request.Lease != 0 {
 		c.lease = c.request.Lease
 	}
-	c.through = eventstore.Connection{Client: c.request.Client, Prefetch: c.request.Prefetch, Since: time.Now()}
+	c.connection = eventstore.Connection{Client: c.request.Client, Prefetch: c.request.Prefetch, Since: time.Now()}
 	return c.deliverer.register(ctx, c)
 }
 
@@ -129,7 +129,7 @@ func (c *Consumer) find(ctx context.Context) error {
 		kind    string
 		timeout time.Duration
 	)
-	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.expires, &kind, &c.lease, &c.tries, &timeout)
+	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.hasTTL, &kind, &c.lease, &c.maxDeliveries, &timeout)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return core.ChannelNotFound(name)
@@ -140,7 +140,7 @@ func (c *Consumer) find(ctx context.Context) error {
 	}
 	ch.Name = name
 	c.timeout.Store(int64(timeout))
-	c.policy.Store(int64(c.lease))
+	c.queueLease.Store(int64(c.lease))
 	return nil
 }
 
@@ -151,19 +151,19 @@ func (c *Consumer) Lease() time.Duration { return min(c.lease, cmp.Or(c.Processi
 // nextLease returns the lease for the next delivery or extension. It follows an increase of the queue's lease but not a
 // decrease, because the client's renewal interval is based on the initial lease.
 func (c *Consumer) nextLease() time.Duration {
-	return cmp.Or(c.request.Lease, max(c.lease, time.Duration(c.policy.Load())))
+	return cmp.Or(c.request.Lease, max(c.lease, time.Duration(c.queueLease.Load())))
 }
 
 // LeaseOutdated reports whether a new consumer would get a shorter lease, because the queue's policy has changed.
 func (c *Consumer) LeaseOutdated() bool {
-	return c.request.Lease == 0 && time.Duration(c.policy.Load()) < c.lease
+	return c.request.Lease == 0 && time.Duration(c.queueLease.Load()) < c.lease
 }
 
 // ProcessingTimeout returns the queue's processing timeout, or 0. It reflects a policy change within about a second.
 func (c *Consumer) ProcessingTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
 
 // MaxDeliveries returns the queue's limit on delivery attempts, as of when the consumer started.
-func (c *Consumer) MaxDeliveries() int { return c.tries }
+func (c *Consumer) MaxDeliveries() int { return c.maxDeliveries }
 
 // Outstanding returns the deliveries that the consumer has not settled.
 func (c *Consumer) Outstanding() []eventstore.Receipt {
@@ -177,7 +177,7 @@ func (c *Consumer) FIFO() bool { return c.channel.FIFO }
 
 // Independent reports whether a message in flight has no effect on the others of its queue, so that its ack is not urgent.
 func (c *Consumer) Independent() bool {
-	return !c.channel.FIFO && !c.channel.KeysBounded && !c.channel.Limited && !c.expires
+	return !c.channel.FIFO && !c.channel.KeysBounded && !c.channel.Limited && !c.hasTTL
 }
 
 func (c *Consumer) poll(room int) PollRequest {
@@ -196,10 +196,10 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 	c.setWaiting(true)
 	defer c.setWaiting(false)
 	for {
-		if err := c.lost.Load(); err != nil {
+		if err := c.endErr.Load(); err != nil {
 			return nil, *err
 		}
-		room, next := c.room()
+		room, next := c.freeSlots()
 		c.joinWaiters(room)
 		c.tellRevoked()
 		c.tellSilence()
@@ -229,9 +229,9 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 	}
 }
 
-// room returns the number of free slots in the consumer's prefetch window, and a timer channel that fires when a lease
+// freeSlots returns the number of free slots in the consumer's prefetch window, and a timer channel that fires when a lease
 // or the consumer's cool-down next expires.
-func (c *Consumer) room() (room int, next <-chan time.Time) {
+func (c *Consumer) freeSlots() (room int, next <-chan time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
@@ -243,7 +243,7 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 	if !end.IsZero() {
 		next = time.After(end.Sub(now))
 	}
-	if away || c.silence != heard || c.paused.Load() || c.request.Single && !c.deliverer.uses.leads(c) {
+	if away || c.silence != heard || c.paused.Load() || c.request.Single && !c.deliverer.registry.isActive(c) {
 		return 0, next
 	}
 	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
@@ -287,7 +287,7 @@ func (c *Consumer) keep(w *waiter) bool {
 		return false
 	}
 	timeout := c.ProcessingTimeout()
-	end := leaseEnd{at: w.ends, timeout: timeout > 0 && timeout <= w.req.Lease}
+	end := leaseEnd{at: w.leaseEnd, timeout: timeout > 0 && timeout <= w.req.Lease}
 	c.outstanding.add(receiptsOf(w.deliveries), end, func(i int) int { return w.deliveries[i].Attempt })
 	return true
 }
@@ -298,12 +298,12 @@ func (c *Consumer) drop(receipts []eventstore.Receipt) {
 	n := c.outstanding.remove(receipts)
 	c.mu.Unlock()
 	if n > 0 {
-		c.more()
+		c.wakeNext()
 	}
 }
 
-// more wakes Next to recheck the prefetch window.
-func (c *Consumer) more() {
+// wakeNext wakes Next to recheck the prefetch window.
+func (c *Consumer) wakeNext() {
 	select {
 	case c.changed <- struct{}{}:
 	default:
@@ -332,7 +332,7 @@ func (c *Consumer) ack(ctx context.Context, s settlement) (SettleResult, error) 
 	result, err := c.deliverer.ackSettlement(ctx, s)
 	if err == nil {
 		c.drop(s.receipts)
-		c.comeBack()
+		c.endCoolDown()
 	}
 	return result, err
 }

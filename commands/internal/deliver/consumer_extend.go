@@ -87,7 +87,7 @@ func (c *Consumer) attempts(receipts []eventstore.Receipt) map[eventstore.Receip
 // extended records the new deadlines after a lease extension, even if the old leases have expired meanwhile. It does so
 // only for this consumer's own receipts, which are the keys of the given map.
 func (c *Consumer) extended(e extension, mine map[eventstore.Receipt]int) {
-	defer c.more() // Next must reset its lease expiry timer
+	defer c.wakeNext() // Next must reset its lease expiry timer
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, f := range e.Failed {

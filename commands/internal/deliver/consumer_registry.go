@@ -16,8 +16,8 @@ import (
 	"leat/eventstore"
 )
 
-// uses is the registry of this broker's consumers. Their counts are shared with other brokers in leat.queue_uses.
-type uses struct {
+// consumerRegistry is the registry of this broker's consumers. Their counts are shared with other brokers in leat.queue_uses.
+type consumerRegistry struct {
 	mu     sync.Mutex
 	queues map[eventstore.ChannelID]*queueUse
 	grown  bool // a consumer was added since the consumers were last counted
@@ -33,7 +33,7 @@ type queueUse struct {
 }
 
 // queue returns the consumers of a queue. The caller holds mu.
-func (u *uses) queue(id eventstore.ChannelID) *queueUse {
+func (u *consumerRegistry) queue(id eventstore.ChannelID) *queueUse {
 	q := u.queues[id]
 	if q == nil {
 		q = &queueUse{id: id, writing: make(chan struct{}, 1)}
@@ -43,7 +43,7 @@ func (u *uses) queue(id eventstore.ChannelID) *queueUse {
 }
 
 // add registers a consumer. It fails if an Exclusive consumer would have to share the queue.
-func (u *uses) add(c *Consumer) error {
+func (u *consumerRegistry) add(c *Consumer) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	q := u.queue(c.channel.ID)
@@ -55,7 +55,7 @@ func (u *uses) add(c *Consumer) error {
 	return nil
 }
 
-func (u *uses) remove(c *Consumer) (found bool) {
+func (u *consumerRegistry) remove(c *Consumer) (found bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	q := c.use
@@ -81,23 +81,23 @@ func (q *queueUse) single() *Consumer {
 // since returns when the first consumer in single-active-consumer mode registered, or nil.
 func (q *queueUse) since() *time.Time {
 	if c := q.single(); c != nil {
-		return c.arrived
+		return c.registeredAt
 	}
 	return nil
 }
 
-// lead records whether the queue's single active consumer, the earliest across all brokers, is on this broker.
-func (q *queueUse) lead(first bool) {
+// setActive records whether the queue's single active consumer, the earliest across all brokers, is on this broker.
+func (q *queueUse) setActive(first bool) {
 	if q.first != first {
 		q.first = first
 		if c := q.single(); c != nil {
-			c.more()
+			c.wakeNext()
 		}
 	}
 }
 
-// leads reports whether c is its queue's single active consumer, and so may get messages.
-func (u *uses) leads(c *Consumer) bool {
+// isActive reports whether c is its queue's single active consumer, and so may get messages.
+func (u *consumerRegistry) isActive(c *Consumer) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return c.use.first && c.use.single() == c
@@ -157,7 +157,7 @@ func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	u := &dl.uses
+	u := &dl.registry
 	u.mu.Lock()
 	stale, consumers, since := q.stale, slices.Clone(q.consumers), q.since()
 	single := q.single() != nil
@@ -192,20 +192,20 @@ func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 		q.stale = true
 	case len(q.consumers) > 0:
 		for _, c := range consumers {
-			if c.arrived == nil {
-				c.arrived = &now
+			if c.registeredAt == nil {
+				c.registeredAt = &now
 			}
 		}
-		q.lead(first)
+		q.setActive(first)
 	case !q.stale:
 		delete(u.queues, q.id)
 	}
 	return err
 }
 
-const mostListed = 100
+const maxListed = 100
 
-// connected returns the connection details of the first mostListed consumers, as JSON for leat.queue_uses.
+// connected returns the connection details of the first maxListed consumers, as JSON for leat.queue_uses.
 func connected(consumers []*Consumer) string {
 	type connection struct {
 		Consumer string    `json:"consumer"`
@@ -214,10 +214,10 @@ func connected(consumers []*Consumer) string {
 		Since    time.Time `json:"since"`
 		heldMessages
 	}
-	list := make([]connection, min(len(consumers), mostListed))
+	list := make([]connection, min(len(consumers), maxListed))
 	for i := range list {
 		c := consumers[i]
-		list[i] = connection{c.request.Consumer, c.through.Client, c.through.Prefetch, c.through.Since, c.listedHold()}
+		list[i] = connection{c.request.Consumer, c.connection.Client, c.connection.Prefetch, c.connection.Since, c.listedHold()}
 	}
 	text, _ := json.Marshal(list) // cannot fail for these types
 	return string(text)
@@ -225,12 +225,12 @@ func connected(consumers []*Consumer) string {
 
 // register registers a consumer with its queue.
 func (dl *Deliverer) register(ctx context.Context, c *Consumer) error {
-	if err := dl.uses.add(c); err != nil {
+	if err := dl.registry.add(c); err != nil {
 		return err
 	}
 	err := dl.note(ctx, c.use)
 	if err != nil {
-		dl.uses.remove(c)
+		dl.registry.remove(c)
 	}
 	return err
 }
@@ -240,7 +240,7 @@ const unregisterTimeout = time.Second
 
 // unregister undoes register. It is idempotent.
 func (dl *Deliverer) unregister(c *Consumer) {
-	if !dl.uses.remove(c) {
+	if !dl.registry.remove(c) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(dl.env.Work, unregisterTimeout)
@@ -306,11 +306,11 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	tidyAnd := func(read stmt.Statement) error {
 		return stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(endDeadUsesSQL, broker, eventstore.BrokerLife), stmt.NoRow(tidyUsesSQL), read)
 	}
-	if queues, consumers, steady := dl.uses.census(); !steady {
+	if queues, consumers, steady := dl.registry.counts(); !steady {
 		dl.useScan.Reset()
 	} else if !dl.useScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
 		if err := tidyAnd(stmt.OneRow(sameUsesSQL, []any{broker, consumers}, &same)); err != nil || same {
-			dl.uses.checkLongHolds()
+			dl.registry.checkLongHolds()
 			return err
 		}
 	}
@@ -325,11 +325,11 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	if len(rows) > 0 && rows[0].Ordered {
 		errs = append(errs, dl.processOrders(ctx))
 	}
-	dl.uses.checkLongHolds()
-	for _, q := range dl.uses.compare(rows) {
+	dl.registry.checkLongHolds()
+	for _, q := range dl.registry.compare(rows) {
 		switch err := dl.note(ctx, q); {
 		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // end the consumers: with a full prefetch window, they would not see the error
-			dl.uses.end(q, err)
+			dl.registry.end(q, err)
 		default:
 			errs = append(errs, err)
 		}
@@ -337,9 +337,9 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// census counts the queues and consumers registered on this broker. steady is true if no consumer was added since the
+// counts counts the queues and consumers registered on this broker. steady is true if no consumer was added since the
 // last call, none is in single-active-consumer mode, and leat.queue_uses needs no update.
-func (u *uses) census() (queues, consumers int, steady bool) {
+func (u *consumerRegistry) counts() (queues, consumers int, steady bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	steady, u.grown = !u.grown, false
@@ -351,7 +351,7 @@ func (u *uses) census() (queues, consumers int, steady bool) {
 }
 
 // compare returns the queues whose rows in leat.queue_uses are wrong.
-func (u *uses) compare(rows []ownUse) (wrong []*queueUse) {
+func (u *consumerRegistry) compare(rows []ownUse) (wrong []*queueUse) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	known := make(map[eventstore.ChannelID]ownUse, len(rows))
@@ -364,14 +364,14 @@ func (u *uses) compare(rows []ownUse) (wrong []*queueUse) {
 		for _, c := range q.consumers {
 			if row.Queue != 0 {
 				c.setTimeout(row.Timeout)
-				if c.policy.Swap(int64(row.Lease)) != int64(row.Lease) {
-					c.more()
+				if c.queueLease.Swap(int64(row.Lease)) != int64(row.Lease) {
+					c.wakeNext()
 				}
 			}
 		}
 		same := row.Since == since || row.Since != nil && since != nil && row.Since.Equal(*since)
 		if !q.stale && same && row.Consumers == len(q.consumers) {
-			q.lead(row.First)
+			q.setActive(row.First)
 		} else {
 			q.stale = true
 			wrong = append(wrong, q)
@@ -381,12 +381,12 @@ func (u *uses) compare(rows []ownUse) (wrong []*queueUse) {
 }
 
 // end ends all consumers of a queue with an error.
-func (u *uses) end(q *queueUse, err error) {
+func (u *consumerRegistry) end(q *queueUse, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, c := range q.consumers {
-		c.lost.Store(&err)
-		c.more()
+		c.endErr.Store(&err)
+		c.wakeNext()
 	}
 }
 

@@ -23,7 +23,7 @@ func (c *Consumer) Heard() {
 	defer c.mu.Unlock()
 	if c.silence != heard {
 		c.silence = heard
-		c.more()
+		c.wakeNext()
 	}
 }
 

@@ -10,9 +10,9 @@ import (
 // messages.
 func (c *Consumer) Pause(paused bool) {
 	if c.paused.Swap(paused) && !paused {
-		c.comeBack()
+		c.endCoolDown()
 	}
-	c.more()
+	c.wakeNext()
 }
 
 // Revocation lists deliveries that a consumer has lost without settling them.
@@ -68,12 +68,12 @@ func (c *Consumer) noticeTaken(deliveries []Delivery) {
 	}
 }
 
-func (c *Consumer) comeBack() {
+func (c *Consumer) endCoolDown() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.coolDownUntil.IsZero() && !c.relieving {
 		c.coolDownUntil = time.Time{}
-		c.more()
+		c.wakeNext()
 	}
 }
 
@@ -81,7 +81,7 @@ func (c *Consumer) comeBack() {
 // is empty for most consumers, which therefore cause no writes.
 type longHold struct {
 	oldest eventstore.Position // the oldest delivery at the last check
-	looks  int                 // consecutive checks that found the same oldest delivery
+	checks int                 // consecutive checks that found the same oldest delivery
 	listed heldMessages
 }
 
@@ -101,7 +101,7 @@ func (c *Consumer) checkLongHold() (changed bool) {
 	h, before := &c.held, c.held.listed
 	if oldest := c.outstanding.oldest(); oldest != h.oldest {
 		*h = longHold{oldest: oldest}
-	} else if h.looks++; h.looks%longHoldLooks == 0 {
+	} else if h.checks++; h.checks%longHoldLooks == 0 {
 		h.listed = heldMessages{c.outstanding.len(), oldest}
 	}
 	return h.listed != before
@@ -115,7 +115,7 @@ func (c *Consumer) listedHold() heldMessages {
 
 // checkLongHolds checks which deliveries each consumer has left unsettled for several seconds. If that has changed, it
 // flags the queue's row in leat.queue_uses for an update.
-func (u *uses) checkLongHolds() {
+func (u *consumerRegistry) checkLongHolds() {
 	for _, c := range u.matching(func(*Consumer) bool { return true }) {
 		if c.checkLongHold() { // lock order: Consumer.mu before uses.mu
 			u.mu.Lock()

@@ -18,12 +18,12 @@ import (
 type Deliverer struct {
 	env             *core.Env
 	tracker         *usage.Tracker
-	uses            uses
+	registry        consumerRegistry
 	useScan         quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by watchUses
 	rounds          *batch.Coalescer[batch.Job] // batches acks and fast delivery queries into shared transactions
 	blockedAckSlots chan struct{}               // semaphore for transactions of acks that are blocked by a lock
 	claims          chan struct{}               // semaphore for slow delivery queries, so that other commands still get connections
-	obeying         sync.Mutex                  // held while processing leat.consumer_orders
+	ordersMu        sync.Mutex                  // held while processing leat.consumer_orders
 
 	roundTimeout time.Duration // statement timeout of a delivery query in a shared transaction
 
@@ -39,7 +39,7 @@ type Deliverer struct {
 func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	dl := &Deliverer{
 		env: env, tracker: tracker,
-		uses:            uses{queues: map[eventstore.ChannelID]*queueUse{}},
+		registry:        consumerRegistry{queues: map[eventstore.ChannelID]*queueUse{}},
 		claims:          make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
 		dispatchers:     map[eventstore.ChannelID]*dispatcher{},
 		blockedAcks:     map[eventstore.ChannelID]*blockedAcks{},

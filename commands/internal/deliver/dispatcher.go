@@ -14,14 +14,14 @@ import (
 
 // Dispatcher intervals and limits.
 const (
-	fallbackEvery = time.Second            // how often to check for messages that arrived without a wake-up
-	retryEvery    = 250 * time.Millisecond // retry interval while the views or the database are unavailable
-	claimTimeout  = 10 * time.Second
-	claimWaiters  = 100  // maximum waiting polls served by one claim
-	claimMessages = 2000 // maximum messages that one query leases for a group of polls
-	claimShare    = 100  // each waiting poll's guaranteed share of the claimMessages limit
-	settledEvery  = 64   // every nth delivery query also reads how far the log is final, which takes 0.1 ms
-	unlimited     = 1 << 30
+	fallbackInterval = time.Second            // how often to check for messages that arrived without a wake-up
+	retryInterval    = 250 * time.Millisecond // retry interval while the views or the database are unavailable
+	claimTimeout     = 10 * time.Second
+	claimWaiters     = 100  // maximum waiting polls served by one claim
+	claimMessages    = 2000 // maximum messages that one query leases for a group of polls
+	claimShare       = 100  // each waiting poll's guaranteed share of the claimMessages limit
+	settledEvery     = 64   // every nth delivery query also reads how far the log is final, which takes 0.1 ms
+	unlimited        = 1 << 30
 )
 
 // dispatcher serves the polls of one queue. Whenever messages may have become ready, it runs one claim at a time for
@@ -30,18 +30,18 @@ type dispatcher struct {
 	deliverer *Deliverer
 	channel   core.Channel
 	woken     chan struct{} // holds one wake-up
-	turn      sync.Mutex    // held while the dispatcher, or a publish with a Reservation, delivers messages
+	deliverMu sync.Mutex    // held while the dispatcher, or a publish with a Reservation, delivers messages
 
 	// Guarded by the Deliverer's mu.
-	waiters    []*waiter // by priority, then in the order of their arrival
-	running    bool
-	resting    bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
-	checked    bool      // the periodic check of all queues has covered this one since it went to sleep
-	large      bool      // the last delivery query found enough messages to justify its own commit
-	most       int       // maximum messages per waiter; lower if messages are large
-	returned   int64     // lowest ID of the messages released since the last delivery query
-	emptySince time.Time // when a delivery query last emptied the queue; zero after a wake-up
-	gatherer   batch.Gatherer
+	waiters        []*waiter // by priority, then in the order of their arrival
+	running        bool
+	asleep         bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
+	checked        bool      // the periodic check of all queues has covered this one since it went to sleep
+	lastClaimLarge bool      // the last delivery query found enough messages to justify its own commit
+	maxPerWaiter   int       // maximum messages per waiter; lower if messages are large
+	lowestReleased int64     // lowest ID of the messages released since the last delivery query
+	emptySince     time.Time // when a delivery query last emptied the queue; zero after a wake-up
+	gatherer       batch.Gatherer
 
 	// State for direct delivery, in which a publish hands messages straight to a waiting poll (Reservation). Guarded by
 	// the Deliverer's mu.
@@ -51,33 +51,33 @@ type dispatcher struct {
 
 	// These fields belong to the dispatcher's goroutine. A publish that delivers directly (Reservation) may use those
 	// that change only under the turn mutex.
-	from     bounds
-	settled  eventstore.Position // no uncommitted message is at or below this position
-	claims   int
-	releases sync.WaitGroup // pending releases of messages that were claimed but not handed over
-	full     core.Pacer
-	flow     flow
-	failed   bool // the last attempt met a temporary error
-	doubtful bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
-	short    bool // the last scan skipped the start of the queue, and found fewer messages than requested
-	likely   int  // messages found by the last delivery query, as an estimate for the next
-	evicted  bool // a delivery query was dropped from a shared transaction, and none has succeeded since
+	from            scanBounds
+	settled         eventstore.Position // no uncommitted message is at or below this position
+	claims          int
+	releases        sync.WaitGroup // pending releases of messages that were claimed but not handed over
+	full            core.Pacer
+	deliveryRate    deliveryRate
+	failed          bool // the last attempt met a temporary error
+	commitUncertain bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
+	scanFellShort   bool // the last scan skipped the start of the queue, and found fewer messages than requested
+	expected        int  // messages found by the last delivery query, as an estimate for the next
+	evicted         bool // a delivery query was dropped from a shared transaction, and none has succeeded since
 
 	keysBounded bool // the queue has keyConcurrency now
 
 	rate      core.Rate // delivery rate limiter
 	perSecond float64   // this broker's share of the queue's delivery rate; 0: there is no limit
-	room      int       // how many more messages the rate limit allows in this delivery attempt
+	allowance int       // how many more messages the rate limit allows in this delivery attempt
 }
 
 // wake makes the dispatcher check for messages again. The caller holds the Deliverer's mu.
 func (d *dispatcher) wake() {
 	d.emptySince = time.Time{}
-	d.nudge()
+	d.endPause()
 }
 
-// nudge ends the dispatcher's pause.
-func (d *dispatcher) nudge() {
+// endPause ends the dispatcher's pause.
+func (d *dispatcher) endPause() {
 	select {
 	case d.woken <- struct{}{}:
 	default:
@@ -89,7 +89,7 @@ func (d *dispatcher) run() {
 	defer d.deliverer.env.Leave()
 	timer := time.NewTimer(forever)
 	defer timer.Stop()
-	for pause, needed := d.rest(); needed; pause, needed = d.rest() {
+	for pause, needed := d.markAsleep(); needed; pause, needed = d.markAsleep() {
 		timer.Reset(pause)
 		select {
 		case <-d.woken:
@@ -102,7 +102,7 @@ func (d *dispatcher) run() {
 // attempt makes one attempt to deliver messages to the waiting polls.
 func (d *dispatcher) attempt() {
 	d.gather()
-	d.turn.Lock()
+	d.deliverMu.Lock()
 	defer d.endTurn()
 	d.failed = d.round() != nil
 }
@@ -121,26 +121,26 @@ func (d *dispatcher) gather() {
 func (d *dispatcher) pause() time.Duration {
 	switch {
 	case d.failed:
-		return retryEvery
-	case d.room <= 0:
-		return min(max(d.rate.Wait(time.Now()), time.Millisecond), retryEvery) // capped, because the rate limit may be raised
-	case d.short:
+		return retryInterval
+	case d.allowance <= 0:
+		return min(max(d.rate.Wait(time.Now()), time.Millisecond), retryInterval) // capped, because the rate limit may be raised
+	case d.scanFellShort:
 		at, _ := d.full.Due(time.Now())
-		return min(fallbackEvery, time.Until(at))
+		return min(fallbackInterval, time.Until(at))
 	case d.full.Took > maxCheck:
-		return fallbackEvery
+		return fallbackInterval
 	default:
 		return forever
 	}
 }
 
-// rest marks the dispatcher as sleeping, and returns for how long. needed is false if it has no waiters and can exit.
-func (d *dispatcher) rest() (pause time.Duration, needed bool) {
+// markAsleep marks the dispatcher as sleeping, and returns for how long. needed is false if it has no waiters and can exit.
+func (d *dispatcher) markAsleep() (pause time.Duration, needed bool) {
 	pause = d.pause()
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	d.running, d.checked = len(d.waiters) > 0, false
-	if d.resting = d.running && pause == forever; d.resting {
+	if d.asleep = d.running && pause == forever; d.asleep {
 		d.deliverer.ensureFallbackCheck()
 	}
 	return pause, d.running
@@ -148,40 +148,40 @@ func (d *dispatcher) rest() (pause time.Duration, needed bool) {
 
 // round tries once to lease messages for each waiting poll. It returns only temporary errors.
 func (d *dispatcher) round() error {
-	d.short = false
-	d.bound()
+	d.scanFellShort = false
+	d.reloadLimits()
 	open, filtering := d.waiting()
 	if err := d.probeCommit(); err != nil {
-		d.conclude(slices.Concat(open, filtering), err)
+		d.finishAttempt(slices.Concat(open, filtering), err)
 		return err
 	}
 	if err := d.serve(open); err != nil {
-		d.conclude(filtering, err)
+		d.finishAttempt(filtering, err)
 		return err
 	}
-	for filtering = d.promising(filtering); len(filtering) > 0; {
-		same, others := alike(filtering)
+	for filtering = d.waitersWithReadyKeys(filtering); len(filtering) > 0; {
+		same, others := splitByFilter(filtering)
 		group, rest := d.take(same)
 		filtering = slices.Concat(rest, others)
-		if d.room <= 0 {
-			d.conclude(filtering, nil)
+		if d.allowance <= 0 {
+			d.finishAttempt(filtering, nil)
 			return nil
 		}
 		if len(group) == 0 {
 			continue // all polls of this group have stopped waiting
 		}
-		_, err := d.claimAlone(&claimJob{channel: d.channel, waiters: group, grain: 1})
-		if d.conclude(group, err); temporary(err) {
-			d.conclude(filtering, err)
+		_, err := d.claimAlone(&claimJob{channel: d.channel, waiters: group, quantum: 1})
+		if d.finishAttempt(group, err); temporary(err) {
+			d.finishAttempt(filtering, err)
 			return err
 		}
 	}
 	return nil
 }
 
-// alike separates the waiting polls that filter by the same routing keys as the first one from the others. A single
+// splitByFilter separates the waiting polls that filter by the same routing keys as the first one from the others. A single
 // query can serve that group.
-func alike(filtering []*waiter) (same, others []*waiter) {
+func splitByFilter(filtering []*waiter) (same, others []*waiter) {
 	for _, w := range filtering {
 		if slices.Equal(w.req.RoutingKeys, filtering[0].req.RoutingKeys) {
 			same = append(same, w)
@@ -213,31 +213,31 @@ func (d *dispatcher) take(line []*waiter) (group, rest []*waiter) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	d.gatherer.Begin()
-	d.from.lower(d.returned)
-	d.returned = math.MaxInt64
+	d.from.lower(d.lowestReleased)
+	d.lowestReleased = math.MaxInt64
 	sure := 0
 	for i, w := range line {
 		if w.left {
 			continue
 		}
 		share := min(w.req.Max, claimShare)
-		if len(group) == claimWaiters || sure+share > claimMessages || len(group) >= d.room ||
+		if len(group) == claimWaiters || sure+share > claimMessages || len(group) >= d.allowance ||
 			len(group) > 0 && w.priority != group[0].priority {
 			rest = line[i:]
 			break
 		}
 		sure += share
-		w.claiming, w.want = true, min(w.req.Max, d.most)
+		w.claiming, w.want = true, min(w.req.Max, d.maxPerWaiter)
 		group = append(group, w)
 	}
-	ration(group)
-	d.allot(group)
+	limitRequests(group)
+	d.applyRateLimit(group)
 	return group, rest
 }
 
-// ration limits a group of waiting polls to claimMessages messages in total. Small requests are met in full, and larger
+// limitRequests limits a group of waiting polls to claimMessages messages in total. Small requests are met in full, and larger
 // ones split the remainder evenly. A poll on its own is not limited.
-func ration(group []*waiter) {
+func limitRequests(group []*waiter) {
 	if len(group) < 2 {
 		return
 	}
@@ -261,7 +261,7 @@ func (d *dispatcher) serve(line []*waiter) error {
 		}
 		group, rest := d.take(line)
 		if len(group) == 0 {
-			d.conclude(rest, nil) // the delivery rate limit is used up
+			d.finishAttempt(rest, nil) // the delivery rate limit is used up
 			return nil
 		}
 		start := time.Now()
@@ -271,41 +271,41 @@ func (d *dispatcher) serve(line []*waiter) error {
 			continue
 		}
 		if err != nil {
-			d.conclude(group, err)
-			d.conclude(rest, err)
+			d.finishAttempt(group, err)
+			d.finishAttempt(rest, err)
 			if !temporary(err) {
 				err = nil
 			}
 			return err
 		}
-		served, unserved, enough := split(group)
-		d.claimed(served, len(unserved), time.Since(start), enough)
-		d.conclude(served, nil)
+		served, unserved, enough := servedWaiters(group)
+		d.recordClaim(served, len(unserved), time.Since(start), enough)
+		d.finishAttempt(served, nil)
 		line = slices.Concat(unserved, rest)
 		switch {
 		case enough:
 		case !full && d.needsFullScan(line):
 			full = true
 		default:
-			d.short = !full
-			d.conclude(line, nil)
+			d.scanFellShort = !full
+			d.finishAttempt(line, nil)
 			return nil
 		}
 	}
 	return nil
 }
 
-// claimed records the outcome of a delivery query. If it found fewer messages than requested, the queue counts as empty
+// recordClaim records the outcome of a delivery query. If it found fewer messages than requested, the queue counts as empty
 // until the next wake-up.
-func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration, enough bool) {
+func (d *dispatcher) recordClaim(served []*waiter, unserved int, took time.Duration, enough bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	if d.spare = 0; unserved > 0 {
-		d.spare = d.flow.grain(time.Now(), len(served)+unserved)
+		d.spare = d.deliveryRate.quantum(time.Now(), len(served)+unserved)
 	}
-	d.large = d.likely >= batch.MinItems
+	d.lastClaimLarge = d.expected >= batch.MinItems
 	if len(served) > 0 {
-		if enough && !d.large && served[0].ack != nil { // ack-and-poll callers poll again at once, so waiting to batch them is cheap
+		if enough && !d.lastClaimLarge && served[0].ack != nil { // ack-and-poll callers poll again at once, so waiting to batch them is cheap
 			d.gatherer.Merge(max(0, len(d.waiters)-len(served)))
 		}
 		d.gatherer.Done(len(served), took)
@@ -315,9 +315,9 @@ func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration,
 	}
 }
 
-// split returns which waiters got messages, and whether all waiters got as many as they
+// servedWaiters returns which waiters got messages, and whether all waiters got as many as they
 // wanted.
-func split(group []*waiter) (served, unserved []*waiter, enough bool) {
+func servedWaiters(group []*waiter) (served, unserved []*waiter, enough bool) {
 	enough = true
 	for _, w := range group {
 		enough = enough && len(w.deliveries) == w.want
@@ -339,9 +339,9 @@ func (d *dispatcher) needsFullScan(line []*waiter) bool {
 	return slices.ContainsFunc(line, func(w *waiter) bool { return w.expired(now) })
 }
 
-// conclude ends a delivery attempt. It completes the waiting polls that got messages, timed out, hit a permanent error,
+// finishAttempt ends a delivery attempt. It completes the waiting polls that got messages, timed out, hit a permanent error,
 // were sent together with acks, or no longer want messages. The others keep waiting.
-func (d *dispatcher) conclude(waiters []*waiter, err error) {
+func (d *dispatcher) finishAttempt(waiters []*waiter, err error) {
 	dl := d.deliverer
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -349,12 +349,12 @@ func (d *dispatcher) conclude(waiters []*waiter, err error) {
 		delete(dl.dispatchers, d.channel.ID)
 		d.wake() // polls that arrived meanwhile must also learn that the queue is gone
 	}
-	d.doubtful = d.doubtful || uncertain(err)
+	d.commitUncertain = d.commitUncertain || mayHaveCommitted(err)
 	now, delivered := time.Now(), 0
 	for _, w := range waiters {
 		w.claiming, w.tried = false, true
 		delivered += len(w.deliveries)
-		d.fit(w)
+		d.releaseExcess(w)
 		switch {
 		case w.left:
 			d.giveBack(w, receiptsOf(w.deliveries))
@@ -377,16 +377,16 @@ func (d *dispatcher) conclude(waiters []*waiter, err error) {
 	d.delivered(delivered)
 }
 
-// fit releases the leased messages that did not fit into a poll's response. It limits the next delivery query to as
+// releaseExcess releases the leased messages that did not fit into a poll's response. It limits the next delivery query to as
 // many messages as did fit, and raises that limit gradually afterwards.
-func (d *dispatcher) fit(w *waiter) {
+func (d *dispatcher) releaseExcess(w *waiter) {
 	switch {
 	case len(w.excess) > 0:
-		d.most = max(1, len(w.deliveries))
+		d.maxPerWaiter = max(1, len(w.deliveries))
 		d.giveBack(w, w.excess)
 		w.excess = nil
 	case len(w.deliveries) > 0:
-		d.most = min(d.most+d.most/8+1, unlimited)
+		d.maxPerWaiter = min(d.maxPerWaiter+d.maxPerWaiter/8+1, unlimited)
 	}
 }
 

@@ -7,13 +7,13 @@ import (
 )
 
 // Flow exposes the delivery rate tracker to unit tests.
-type Flow struct{ f flow }
+type Flow struct{ f deliveryRate }
 
 // Add exports add.
 func (f *Flow) Add(now time.Time, messages int) { f.f.add(now, messages) }
 
 // Grain exposes the round-robin quantum (messages per waiting poll) to tests.
-func (f *Flow) Grain(now time.Time, waiters int) int { return f.f.grain(now, waiters) }
+func (f *Flow) Grain(now time.Time, waiters int) int { return f.f.quantum(now, waiters) }
 
 // Outstanding exposes a consumer's set of unsettled deliveries to unit tests.
 type Outstanding struct{ o outstanding }

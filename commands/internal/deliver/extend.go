@@ -62,7 +62,7 @@ type extension struct {
 // extendSettlement extends leases. running is nil, or gives for each receipt how long a handler has had the message
 // (see leat_core.extend_to_timeout).
 func (dl *Deliverer) extendSettlement(ctx context.Context, s settlement, lease pgtype.Interval, running []pgtype.Interval) (e extension, err error) {
-	deliveries, messages := columns(s.receipts)
+	deliveries, messages := receiptColumns(s.receipts)
 	var (
 		statuses   []status
 		asked, now time.Time
@@ -70,7 +70,7 @@ func (dl *Deliverer) extendSettlement(ctx context.Context, s settlement, lease p
 		position   eventstore.Position
 	)
 	args := []any{s.channel.ID, deliveries, messages, lease, s.actor, running}
-	ctx, cancel := bounded(ctx)
+	ctx, cancel := withBatchTimeout(ctx)
 	defer cancel()
 	if err := stmt.QueryRow(ctx, dl.env.DB, extendSQL, args, &statuses, &asked, &ends, &now, &position); err != nil {
 		return e, err

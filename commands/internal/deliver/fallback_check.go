@@ -11,7 +11,7 @@ import (
 )
 
 // maxCheck is the time budget of a fallback check: 1/20 of its interval.
-const maxCheck = fallbackEvery / core.FullScanShare
+const maxCheck = fallbackInterval / core.FullScanShare
 
 // checkPerQueue is how much each queue adds to the time budget (maxCheck) of the periodic check for deliverable
 // messages. It is less than querying the queue separately would cost.
@@ -84,21 +84,21 @@ func (dl *Deliverer) fallbackCheck() {
 		case <-dl.env.Stopping:
 			return
 		}
-		queues, unchecked := dl.resting()
+		queues, unchecked := dl.sleepingQueues()
 		if len(queues) == 0 {
 			return
 		}
-		if every < fallbackEvery {
+		if every < fallbackInterval {
 			scan.Reset()
 		} else if !dl.due(&scan, len(queues)) {
 			queues = unchecked
 		}
 		var changed []eventstore.ChannelID
-		known := every < fallbackEvery && len(queues) > fewQueues
+		known := every < fallbackInterval && len(queues) > fewQueues
 		if known {
 			changed, known = dl.changedQueues(&seen, eventsPerQueue*len(queues))
 		}
-		if known && time.Since(full) < fallbackEvery {
+		if known && time.Since(full) < fallbackInterval {
 			queues = changed
 		} else {
 			full, queues = time.Now(), append(queues, changed...)
@@ -146,20 +146,20 @@ func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues 
 	return slices.DeleteFunc(queues, func(id eventstore.ChannelID) bool { return dl.dispatchers[id] == nil }), known
 }
 
-// resting returns the queues whose dispatcher goroutine is asleep, and those among them that have not been checked for
+// sleepingQueues returns the queues whose dispatcher goroutine is asleep, and those among them that have not been checked for
 // messages since it fell asleep. If no dispatcher is asleep, the periodic check (fallbackCheck) stops.
-func (dl *Deliverer) resting() (queues, unchecked []eventstore.ChannelID) {
+func (dl *Deliverer) sleepingQueues() (queues, unchecked []eventstore.ChannelID) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	for id, d := range dl.dispatchers {
-		if !d.resting {
+		if !d.asleep {
 			continue
 		}
 		if !d.checked {
 			d.checked, unchecked = true, append(unchecked, id)
 		}
 		if queues = append(queues, id); len(d.waiters) == 0 { // a publish has delivered directly to the last waiting poll
-			d.nudge()
+			d.endPause()
 		}
 	}
 	dl.checking = len(queues) > 0

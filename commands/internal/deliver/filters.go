@@ -10,10 +10,10 @@ import (
 const readyKeysSQL = `-- commands.readyKeys
 select leat_core.ready_keys($1, $2)`
 
-// promising takes the waiting polls that filter by routing key, and returns those whose keys may have ready messages.
+// waitersWithReadyKeys takes the waiting polls that filter by routing key, and returns those whose keys may have ready messages.
 // It ends the delivery attempt for the others. One statement checks all their keys, so that a new message does not
 // trigger a delivery query for every consumer of another key. A poll that must respond now is always included.
-func (d *dispatcher) promising(filtering []*waiter) []*waiter {
+func (d *dispatcher) waitersWithReadyKeys(filtering []*waiter) []*waiter {
 	if !slices.ContainsFunc(filtering, func(w *waiter) bool { return !slices.Equal(w.req.RoutingKeys, filtering[0].req.RoutingKeys) }) {
 		return filtering // all polls want the same keys, so one delivery query serves them
 	}
@@ -40,6 +40,6 @@ func (d *dispatcher) promising(filtering []*waiter) []*waiter {
 			idle = append(idle, w)
 		}
 	}
-	d.conclude(idle, nil)
+	d.finishAttempt(idle, nil)
 	return hopeful
 }

@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	idleAcksEvery = 10 * time.Millisecond // minimum interval between commits of idle consumers' acks
-	leaseMargin   = time.Second           // an ack is delayed for batching only if this much lease time would remain
+	idleAcksInterval = 10 * time.Millisecond // minimum interval between commits of idle consumers' acks
+	leaseMargin      = time.Second           // an ack is delayed for batching only if this much lease time would remain
 )
 
 // linger briefly delays an idle consumer's ack, so that it can share a commit with others. Consumers that keep up with
@@ -19,10 +19,10 @@ const (
 func (c *Consumer) linger(ctx context.Context, receipts int) {
 	c.mu.Lock()
 	idle := c.waiting && c.Independent() && receipts == c.outstanding.len() && receipts < c.request.Prefetch
-	if idle && c.hurry == nil {
-		c.hurry = make(chan struct{})
+	if idle && c.flushNow == nil {
+		c.flushNow = make(chan struct{})
 	}
-	hurry, leaseEnds := c.hurry, c.outstanding.firstEnd()
+	hurry, leaseEnds := c.flushNow, c.outstanding.firstEnd()
 	c.mu.Unlock()
 	if !idle {
 		return
@@ -40,19 +40,19 @@ func (c *Consumer) linger(ctx context.Context, receipts int) {
 func (c *Consumer) setWaiting(waiting bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.waiting = waiting; c.hurry != nil {
-		close(c.hurry)
-		c.hurry = nil
+	if c.waiting = waiting; c.flushNow != nil {
+		close(c.flushNow)
+		c.flushNow = nil
 	}
 }
 
-// nextIdleAcks returns how long to delay an idle consumer's ack, so that such acks are batched once per idleAcksEvery.
+// nextIdleAcks returns how long to delay an idle consumer's ack, so that such acks are batched once per idleAcksInterval.
 // It returns 0 if there was no such batch within that interval.
 func (dl *Deliverer) nextIdleAcks(now time.Time) time.Duration {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	if since := now.Sub(dl.idleAcksAt); since >= 0 {
-		dl.idleAcksAt = now.Add(max(0, idleAcksEvery-since))
+		dl.idleAcksAt = now.Add(max(0, idleAcksInterval-since))
 	}
 	return dl.idleAcksAt.Sub(now)
 }

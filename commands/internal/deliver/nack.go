@@ -60,9 +60,9 @@ func (dl *Deliverer) nackSettlement(ctx context.Context, s settlement, req NackR
 	if req.Delay != nil {
 		delay = stmt.Interval(*req.Delay)
 	}
-	deliveries, messages := columns(s.receipts)
+	deliveries, messages := receiptColumns(s.receipts)
 	if req.Action == RetryAction {
-		dl.returned(s.channel.ID, s.receipts)
+		dl.rewindScan(s.channel.ID, s.receipts)
 	}
 	began := time.Now()
 	result, err := dl.settle(ctx, s, nackOutcomes[req.Action], nackSQL, s.channel.ID, deliveries, messages,
@@ -71,7 +71,7 @@ func (dl *Deliverer) nackSettlement(ctx context.Context, s settlement, req NackR
 	dl.env.Metrics.Nacked[req.Action].Add(float64(result.Settled))
 	if err == nil && result.Settled > 0 {
 		if req.Action == RetryAction {
-			dl.returned(s.channel.ID, s.receipts)
+			dl.rewindScan(s.channel.ID, s.receipts)
 		}
 		dl.env.Notifier.Committed(s.channel.ID)
 		if req.Action == RetryAction && (req.Delay == nil || core.Short(*req.Delay)) { // sweep early if the retry may be due soon; a nil Delay uses the policy's backoff

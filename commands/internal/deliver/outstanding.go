@@ -11,11 +11,11 @@ import (
 // outstanding any more when its lease has ended, or when its message is delivered again.
 type outstanding struct {
 	groups leaseHeap
-	of     map[eventstore.MessageID]holding
+	of     map[eventstore.MessageID]heldDelivery
 }
 
-// holding is the outstanding delivery of a message.
-type holding struct {
+// heldDelivery is the outstanding delivery of a message.
+type heldDelivery struct {
 	delivery eventstore.Position
 	attempt  int
 	group    *leaseGroup
@@ -29,22 +29,22 @@ type leaseEnd struct {
 
 // leaseGroup is a group of deliveries whose leases end together.
 type leaseGroup struct {
-	end      leaseEnd
-	receipts []eventstore.Receipt
-	left     int // number of receipts that are still outstanding
-	place    int // index in the heap
+	end       leaseEnd
+	receipts  []eventstore.Receipt
+	left      int // number of receipts that are still outstanding
+	heapIndex int // index in the heap
 }
 
 func newOutstanding() outstanding {
-	return outstanding{of: map[eventstore.MessageID]holding{}}
+	return outstanding{of: map[eventstore.MessageID]heldDelivery{}}
 }
 
 // find returns the delivery record for a receipt. Its group is nil unless the receipt is outstanding.
-func (o *outstanding) find(r eventstore.Receipt) holding {
+func (o *outstanding) find(r eventstore.Receipt) heldDelivery {
 	if h := o.of[r.Message]; h.delivery == r.Delivery {
 		return h
 	}
-	return holding{}
+	return heldDelivery{}
 }
 
 // add records receipts with their lease deadline, replacing any earlier deadline. attempt returns the attempt number of
@@ -53,7 +53,7 @@ func (o *outstanding) add(receipts []eventstore.Receipt, end leaseEnd, attempt f
 	group := &leaseGroup{end: end, receipts: receipts, left: len(receipts)}
 	for i, r := range receipts {
 		o.leave(o.of[r.Message].group)
-		o.of[r.Message] = holding{r.Delivery, attempt(i), group}
+		o.of[r.Message] = heldDelivery{r.Delivery, attempt(i), group}
 	}
 	if group.left > 0 {
 		heap.Push(&o.groups, group)
@@ -78,7 +78,7 @@ func (o *outstanding) leave(group *leaseGroup) {
 		return
 	}
 	if group.left--; group.left == 0 {
-		heap.Remove(&o.groups, group.place)
+		heap.Remove(&o.groups, group.heapIndex)
 	}
 }
 
@@ -157,12 +157,12 @@ func (h leaseHeap) Less(i, j int) bool { return h[i].end.at.Before(h[j].end.at) 
 
 func (h leaseHeap) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].place, h[j].place = i, j
+	h[i].heapIndex, h[j].heapIndex = i, j
 }
 
 func (h *leaseHeap) Push(x any) {
 	group := x.(*leaseGroup) // the heap holds only lease groups
-	group.place = len(*h)
+	group.heapIndex = len(*h)
 	*h = append(*h, group)
 }
 

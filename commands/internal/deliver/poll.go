@@ -83,10 +83,10 @@ func (dl *Deliverer) pollOnce(ctx context.Context, req PollRequest, deadline tim
 		if err == nil {
 			return dl.await(ctx, ch, newWaiter(req, deadline))
 		}
-		if !temporary(err) || !time.Now().Add(retryEvery).Before(deadline) {
+		if !temporary(err) || !time.Now().Add(retryInterval).Before(deadline) {
 			return nil, err
 		}
-		if err := dl.env.Pause(ctx, retryEvery); err != nil {
+		if err := dl.env.Pause(ctx, retryInterval); err != nil {
 			return nil, err
 		}
 	}

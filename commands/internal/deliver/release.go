@@ -32,13 +32,13 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 	if err := f.Err(); err != nil {
 		return SettleResult{}, err
 	}
-	deliveries, messages := columns(s.receipts)
-	dl.returned(s.channel.ID, s.receipts)
+	deliveries, messages := receiptColumns(s.receipts)
+	dl.rewindScan(s.channel.ID, s.receipts)
 	began := time.Now()
 	result, err := dl.settle(ctx, s, []string{outcomeReleased}, releaseSQL, s.channel.ID, deliveries, messages, s.actor, stmt.Interval(delay))
 	dl.env.Traces.Settle(ctx, "release", s.channel.Name, began, s.receipts, err)
 	if err == nil && result.Settled > 0 {
-		dl.returned(s.channel.ID, s.receipts)
+		dl.rewindScan(s.channel.ID, s.receipts)
 		dl.env.Notifier.Committed(s.channel.ID)
 		if core.Short(delay) {
 			dl.env.Alarm.Set()
@@ -47,10 +47,10 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 	return result, err
 }
 
-// returned rewinds the next queue scan to before the released messages, so that they are delivered ahead of newer ones.
+// rewindScan rewinds the next queue scan to before the released messages, so that they are delivered ahead of newer ones.
 // Call it before the release, because a scan may see the messages at once, and again afterwards, in case a scan ran
 // concurrently.
-func (dl *Deliverer) returned(queue eventstore.ChannelID, receipts []eventstore.Receipt) {
+func (dl *Deliverer) rewindScan(queue eventstore.ChannelID, receipts []eventstore.Receipt) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	d := dl.dispatchers[queue]
@@ -58,14 +58,14 @@ func (dl *Deliverer) returned(queue eventstore.ChannelID, receipts []eventstore.
 		return
 	}
 	for _, r := range receipts {
-		d.returned = min(d.returned, int64(r.Message))
+		d.lowestReleased = min(d.lowestReleased, int64(r.Message))
 	}
 }
 
 // Limits for releasing the messages of a consumer that went away, and for retrying that release.
 const (
-	giveBackWithin = 5 * time.Second
-	giveBackEvery  = 100 * time.Millisecond
+	giveBackTimeout  = 5 * time.Second
+	giveBackInterval = 100 * time.Millisecond
 )
 
 // giveBack releases messages of a consumer that went away. After an error it tries again
@@ -74,20 +74,20 @@ func (dl *Deliverer) giveBack(ch core.Channel, consumer string, receipts []event
 	if len(receipts) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(dl.env.Work, giveBackWithin)
+	ctx, cancel := context.WithTimeout(dl.env.Work, giveBackTimeout)
 	defer cancel()
-	dl.returned(ch.ID, receipts)
+	dl.rewindScan(ch.ID, receipts)
 	for {
 		err := dl.releaseMany(ctx, ch.ID, receipts, consumer)
 		if err == nil {
-			dl.returned(ch.ID, receipts)
+			dl.rewindScan(ch.ID, receipts)
 			dl.env.Notifier.Committed(ch.ID)
 			return
 		}
 		if core.IsGone(err) {
 			return
 		}
-		wait := time.NewTimer(giveBackEvery)
+		wait := time.NewTimer(giveBackInterval)
 		select {
 		case <-wait.C:
 			if temporary(err) {
@@ -106,7 +106,7 @@ func (dl *Deliverer) giveBack(ch core.Channel, consumer string, receipts []event
 func (dl *Deliverer) releaseMany(
 	ctx context.Context, queue eventstore.ChannelID, receipts []eventstore.Receipt, actor string,
 ) error {
-	deliveries, messages := columns(receipts)
+	deliveries, messages := receiptColumns(receipts)
 	var (
 		statuses []status
 		position eventstore.Position

@@ -34,8 +34,8 @@ type RelieveResult struct {
 // Only the broker that holds a connection knows its messages, and can avoid redelivering them to it. So Relieve writes
 // a request for each such broker to leat.consumer_orders, where watchUses picks it up.
 const (
-	orderWithin  = 10 * time.Second
-	respondEvery = 50 * time.Millisecond
+	orderTimeout    = 10 * time.Second
+	respondInterval = 50 * time.Millisecond
 
 	orderSQL = `-- commands.order
 insert into leat.consumer_orders (request, broker, channel_id, consumer, address, disconnect, actor, expires_at)
@@ -80,7 +80,7 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	if err != nil {
 		return result, err
 	}
-	result, silent, err := dl.order(ctx, ch, req)
+	result, silent, err := dl.sendOrder(ctx, ch, req)
 	if err == nil && req.Address == "" {
 		var n int
 		n, err = dl.releaseHeld(ctx, ch, req)
@@ -99,12 +99,12 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	return result, nil
 }
 
-// order sends the request to the consumer's brokers, and waits for their responses. silent counts the brokers that did
+// sendOrder sends the request to the consumer's brokers, and waits for their responses. silent counts the brokers that did
 // not respond.
-func (dl *Deliverer) order(ctx context.Context, ch core.Channel, req RelieveRequest) (result RelieveResult, silent int, err error) {
+func (dl *Deliverer) sendOrder(ctx context.Context, ch core.Channel, req RelieveRequest) (result RelieveResult, silent int, err error) {
 	id, pool := rand.Text(), dl.env.Pool
 	err = stmt.Run(ctx, pool, stmt.NoRow(orderSQL, id, ch.ID, req.Consumer, req.Address, req.Disconnect, req.Actor,
-		stmt.Interval(orderWithin), dl.env.Notifier.Broker()))
+		stmt.Interval(orderTimeout), dl.env.Notifier.Broker()))
 	if err != nil {
 		return result, 0, err
 	}
@@ -112,12 +112,12 @@ func (dl *Deliverer) order(ctx context.Context, ch core.Channel, req RelieveRequ
 	if err := dl.processOrders(ctx); err != nil {
 		return result, 0, err
 	}
-	for until := time.Now().Add(orderWithin); ; {
+	for until := time.Now().Add(orderTimeout); ; {
 		err = stmt.QueryRow(ctx, pool, responsesSQL, []any{id}, &silent, &result.Connections, &result.Released)
 		if err != nil || silent == 0 || time.Now().After(until) {
 			return result, silent, err
 		}
-		if !supervise.Sleep(ctx, respondEvery) {
+		if !supervise.Sleep(ctx, respondInterval) {
 			return result, silent, ctx.Err()
 		}
 	}
@@ -161,8 +161,8 @@ set connections = $3, released = $4
 where o.broker = $1 and o.request = $2`
 )
 
-// order is a request to release a consumer's messages: a row of leat.consumer_orders.
-type order struct {
+// releaseOrder is a request to release a consumer's messages: a row of leat.consumer_orders.
+type releaseOrder struct {
 	Request           string
 	Queue             eventstore.ChannelID
 	Consumer, Address string
@@ -170,30 +170,30 @@ type order struct {
 	Actor             string
 }
 
-// covers reports whether this request to release a consumer's messages applies to c. It compares only the first 200
+// appliesTo reports whether this request to release a consumer's messages applies to c. It compares only the first 200
 // characters of the names, because the consumer list truncates them to that length.
-func (o *order) covers(c *Consumer) bool {
+func (o *releaseOrder) appliesTo(c *Consumer) bool {
 	return c.channel.ID == o.Queue && (o.Address == "" || o.Address == c.request.Client) &&
 		fmt.Sprintf("%.200s", c.request.Consumer) == fmt.Sprintf("%.200s", o.Consumer)
 }
 
 // processOrders executes this broker's requests in leat.consumer_orders.
 func (dl *Deliverer) processOrders(ctx context.Context) error {
-	dl.obeying.Lock()
-	defer dl.obeying.Unlock()
+	dl.ordersMu.Lock()
+	defer dl.ordersMu.Unlock()
 	var (
 		broker = dl.env.Notifier.Broker()
-		orders []order
+		orders []releaseOrder
 	)
 	err := stmt.Run(ctx, dl.env.Pool, stmt.Statement{SQL: ordersSQL, Args: []any{broker}, Read: func(rows pgx.Rows) (err error) {
-		orders, err = pgx.CollectRows(rows, pgx.RowToStructByPos[order])
+		orders, err = pgx.CollectRows(rows, pgx.RowToStructByPos[releaseOrder])
 		return err
 	}})
 	if err != nil {
 		return err
 	}
 	for _, o := range orders {
-		consumers := dl.uses.matching(o.covers)
+		consumers := dl.registry.matching(o.appliesTo)
 		released, err := dl.relieve(ctx, consumers, &o)
 		if err == nil {
 			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(responseOrderSQL, broker, o.Request, len(consumers), released))
@@ -207,10 +207,10 @@ func (dl *Deliverer) processOrders(ctx context.Context) error {
 
 // relieve releases the consumers' messages. It first stops deliveries to all of them, so that none receives another's
 // messages.
-func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *order) (released int, err error) {
+func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *releaseOrder) (released int, err error) {
 	for _, c := range consumers {
-		c.stayAway(true)
-		defer c.stayAway(false)
+		c.beginCoolDown(true)
+		defer c.beginCoolDown(false)
 	}
 	for _, c := range consumers {
 		receipts := c.Outstanding()
@@ -224,7 +224,7 @@ func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *orde
 		c.revoke(receipts, false)
 		c.mu.Unlock()
 		if o.Disconnect {
-			c.lost.Store(new(error(eventstore.NewError(eventstore.ConsumerDisconnected, "An operator has disconnected the consumer from %s.", c.channel.Name))))
+			c.endErr.Store(new(error(eventstore.NewError(eventstore.ConsumerDisconnected, "An operator has disconnected the consumer from %s.", c.channel.Name))))
 			dl.unregister(c)
 			dl.env.Logger.Info("an operator has disconnected a consumer",
 				"queue", c.channel.Name, "consumer", c.request.Consumer, "address", c.request.Client, "operator", o.Actor)
@@ -233,15 +233,15 @@ func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *orde
 	return released, nil
 }
 
-func (c *Consumer) stayAway(relieving bool) {
+func (c *Consumer) beginCoolDown(relieving bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.coolDownUntil, c.relieving = time.Now().Add(revokeCoolDown), relieving
-	c.more()
+	c.wakeNext()
 }
 
 // matching returns consumers of this broker.
-func (u *uses) matching(match func(*Consumer) bool) (found []*Consumer) {
+func (u *consumerRegistry) matching(match func(*Consumer) bool) (found []*Consumer) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, q := range u.queues {

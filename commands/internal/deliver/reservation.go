@@ -49,7 +49,7 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 		case <-time.After(reserveWait):
 		}
 	}
-	if !d.turn.TryLock() {
+	if !d.deliverMu.TryLock() {
 		return nil
 	}
 	if leave, err := dl.env.Enter(); err == nil {
@@ -58,14 +58,14 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 		}
 		leave()
 	}
-	d.turn.Unlock()
+	d.deliverMu.Unlock()
 	return nil
 }
 
 // endTurn releases the mutex held during a delivery attempt, and wakes any Reserve call that is waiting for the attempt
 // to end.
 func (d *dispatcher) endTurn() {
-	d.turn.Unlock()
+	d.deliverMu.Unlock()
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	if d.attempted != nil {
@@ -79,11 +79,11 @@ func (d *dispatcher) endTurn() {
 func (d *dispatcher) reserve(messages int) *waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if d.emptySince.IsZero() || d.doubtful || d.perSecond > 0 || len(d.waiters) == 0 || d.from.last() == 0 {
+	if d.emptySince.IsZero() || d.commitUncertain || d.perSecond > 0 || len(d.waiters) == 0 || d.from.last() == 0 {
 		return nil
 	}
 	w := d.waiters[0]
-	if w.filters() || w.ack != nil || w.err != nil || messages > w.req.Max || len(d.waiters) > 1 && messages > d.flow.grain(time.Now(), len(d.waiters)) {
+	if w.filters() || w.ack != nil || w.err != nil || messages > w.req.Max || len(d.waiters) > 1 && messages > d.deliveryRate.quantum(time.Now(), len(d.waiters)) {
 		return nil
 	}
 	w.claiming = true
@@ -116,7 +116,7 @@ func (r *Reservation) AppendArgs(args []any) []any {
 func (r *Reservation) Deliver(deliveries []Delivery, err error) {
 	if len(deliveries) > 0 {
 		r.waiter.deliveries = deliveries
-		r.waiter.ends = r.commit.began.Add(deliveries[0].LeaseUntil.Sub(deliveries[0].PublishedAt))
+		r.waiter.leaseEnd = r.commit.began.Add(deliveries[0].LeaseUntil.Sub(deliveries[0].PublishedAt))
 	}
 	if r.commit.slow() {
 		go r.end(err) // restarting the lease after a slow commit must not block the publisher
@@ -128,15 +128,15 @@ func (r *Reservation) Deliver(deliveries []Delivery, err error) {
 func (r *Reservation) end(err error) {
 	d, waiters := r.dispatcher, []*waiter{r.waiter}
 	defer r.leave()
-	defer d.turn.Unlock()
-	d.doubtful = uncertain(r.commit.finish(waiters, err))
+	defer d.deliverMu.Unlock()
+	d.commitUncertain = mayHaveCommitted(r.commit.finish(waiters, err))
 	again := time.Now()
 	if n := len(r.waiter.deliveries); n == 0 {
 		again = again.Add(reserveBackoff)
 	} else {
-		d.flow.add(again, n)
+		d.deliveryRate.add(again, n)
 	}
-	d.conclude(waiters, nil)
+	d.finishAttempt(waiters, nil)
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	d.reserveAt = again

@@ -45,7 +45,7 @@ type roundClaim struct {
 // Size weights a queue with keyConcurrency so heavily that a shared transaction holds only one, because delivering from
 // it takes up to 1,024 locks.
 func (c *roundClaim) Size() (items, weight int) {
-	items = c.likely
+	items = c.expected
 	for _, a := range c.acks {
 		items += len(a.receipts)
 	}

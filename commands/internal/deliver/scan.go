@@ -25,7 +25,7 @@ func (d *dispatcher) shares(full bool) bool {
 // scan runs one query that leases messages for waiting polls without a key filter.
 func (d *dispatcher) scan(group []*waiter, full bool) error {
 	d.releases.Wait()
-	job := &claimJob{channel: d.channel, waiters: group, likely: d.likely, grain: d.flow.grain(time.Now(), len(group))}
+	job := &claimJob{channel: d.channel, waiters: group, expected: d.expected, quantum: d.deliveryRate.quantum(time.Now(), len(group))}
 	if d.claims%settledEvery == 0 {
 		job.settled = &d.settled
 	}
@@ -45,12 +45,12 @@ func (d *dispatcher) scan(group []*waiter, full bool) error {
 		d.full.Ran(start)
 	}
 	d.claims++
-	d.evicted, d.likely = false, 0
+	d.evicted, d.expected = false, 0
 	for _, w := range group {
-		d.likely += len(w.deliveries)
+		d.expected += len(w.deliveries)
 	}
-	d.flow.add(time.Now(), d.likely)
-	d.from.follow(group, d.channel.FIFO, d.settled)
+	d.deliveryRate.add(time.Now(), d.expected)
+	d.from.advance(group, d.channel.FIFO, d.settled)
 	return nil
 }
 
@@ -58,10 +58,10 @@ func (d *dispatcher) scan(group []*waiter, full bool) error {
 // start time is adjusted to exclude time spent waiting for other queues.
 func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer
-	c := &roundClaim{claimJob: job, acks: d.carried(job.waiters), keysBounded: d.keysBounded}
+	c := &roundClaim{claimJob: job, acks: d.pendingAcks(job.waiters), keysBounded: d.keysBounded}
 	if d.claims == 0 {
 		for _, w := range job.waiters {
-			c.likely += w.want
+			c.expected += w.want
 		}
 	}
 	err = dl.rounds.Submit(context.Background(), c)
@@ -74,7 +74,7 @@ func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	}
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
-	return start, job.conclude(ctx, dl, err)
+	return start, job.completeDeliveries(ctx, dl, err)
 }
 
 // claimAlone leases messages in a separate transaction, for a query that may be slow. It waits until the broker can
@@ -90,5 +90,5 @@ func (d *dispatcher) claimAlone(job *claimJob) (start time.Time, err error) {
 	err = stmt.Run(claiming, dl.env.Pool, job.claim(false)...)
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
-	return start, job.conclude(ctx, dl, err)
+	return start, job.completeDeliveries(ctx, dl, err)
 }

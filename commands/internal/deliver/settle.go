@@ -90,8 +90,8 @@ func (dl *Deliverer) checkSettle(req SettleRequest, field string) (settlement, e
 	return s, f.Err()
 }
 
-// columns splits receipts into two arrays.
-func columns(receipts []eventstore.Receipt) (deliveries, messages []int64) {
+// receiptColumns splits receipts into two arrays.
+func receiptColumns(receipts []eventstore.Receipt) (deliveries, messages []int64) {
 	deliveries = make([]int64, len(receipts))
 	messages = make([]int64, len(receipts))
 	for i, r := range receipts {
@@ -132,7 +132,7 @@ func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sq
 		statuses []status
 		position eventstore.Position
 	)
-	ctx, cancel := bounded(ctx)
+	ctx, cancel := withBatchTimeout(ctx)
 	defer cancel()
 	if err := stmt.QueryRow(ctx, dl.env.DB, sql, args, &statuses, &position); err != nil {
 		return SettleResult{}, err
@@ -140,10 +140,10 @@ func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sq
 	return dl.settled(ctx, s, statuses, position, same...)
 }
 
-// bounded adds core.BatchTimeout to a context. A consumer's own context has no deadline, so an ack or nack could hang
+// withBatchTimeout adds core.BatchTimeout to a context. A consumer's own context has no deadline, so an ack or nack could hang
 // on an unresponsive database connection. Its messages would then stay in flight forever, because their leases keep
 // being extended.
-func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+func withBatchTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, core.BatchTimeout)
 }
 
@@ -167,8 +167,8 @@ func (dl *Deliverer) settled(
 	if len(lost) == 0 {
 		return result, nil
 	}
-	deliveries, messages := columns(lost)
-	ctx, cancel := bounded(ctx)
+	deliveries, messages := receiptColumns(lost)
+	ctx, cancel := withBatchTimeout(ctx)
 	defer cancel()
 	rows, err := dl.env.DB.Query(ctx, outcomesSQL, s.channel.ID, deliveries, messages)
 	if err != nil {

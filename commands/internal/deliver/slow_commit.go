@@ -169,13 +169,13 @@ func (c *commitWatch) restart(waiters []*waiter, allowance time.Duration) error 
 		for j := range w.deliveries {
 			w.deliveries[j].LeaseUntil = lease.Until
 		}
-		w.ends = began.Add(time.Duration(lease.Left * float64(time.Second)))
+		w.leaseEnd = began.Add(time.Duration(lease.Left * float64(time.Second)))
 	}
 	return nil
 }
 
-// uncertain reports whether a transaction may have been committed in spite of the error.
-func uncertain(err error) bool {
+// mayHaveCommitted reports whether a transaction may have been committed in spite of the error.
+func mayHaveCommitted(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	return ok && e.Uncertain
 }
@@ -187,7 +187,7 @@ select leat_core.durable_position(-1, true)`
 // returns an error, which holds off further deliveries. A commit that times out waiting for a standby still takes
 // effect, so those deliveries would use up attempts without reaching a consumer.
 func (d *dispatcher) probeCommit() error {
-	if !d.doubtful {
+	if !d.commitUncertain {
 		return nil
 	}
 	dl := d.deliverer
@@ -196,6 +196,6 @@ func (d *dispatcher) probeCommit() error {
 	ctx, cancel := context.WithTimeout(dl.env.Work, claimTimeout)
 	defer cancel()
 	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(probeCommitSQL))
-	d.doubtful = err != nil
+	d.commitUncertain = err != nil
 	return err
 }

@@ -21,7 +21,7 @@ type waiter struct {
 	want       int // how many messages the current delivery query asks for; at most req.Max
 	deliveries []Delivery
 	excess     []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
-	ends       time.Time            // end of the lease, by this broker's clock
+	leaseEnd   time.Time            // end of the lease, by this broker's clock
 	err        error                // error of the last attempt
 	claiming   bool                 // a query is leasing messages for this waiter right now
 	unwanted   bool                 // the consumer's prefetch window closed while messages were being leased for it
@@ -99,7 +99,7 @@ func (dl *Deliverer) join(ch core.Channel, w *waiter, helps bool) *dispatcher {
 		select {
 		case <-d.woken:
 			d.attempt()
-			if _, needed := d.rest(); !needed {
+			if _, needed := d.markAsleep(); !needed {
 				return d
 			}
 		default:
@@ -119,7 +119,7 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	defer dl.mu.Unlock()
 	d = dl.dispatchers[ch.ID]
 	if d == nil {
-		d = &dispatcher{deliverer: dl, channel: ch, woken: make(chan struct{}, 1), most: unlimited, room: unlimited, returned: math.MaxInt64}
+		d = &dispatcher{deliverer: dl, channel: ch, woken: make(chan struct{}, 1), maxPerWaiter: unlimited, allowance: unlimited, lowestReleased: math.MaxInt64}
 		dl.dispatchers[ch.ID] = d
 	}
 	at := len(d.waiters)
@@ -129,7 +129,7 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	d.waiters = slices.Insert(d.waiters, at, w)
 	d.gatherer.Came(len(d.waiters), false)
 	now := time.Now()
-	if w.filters() || w.ack != nil || w.expired(now) || now.Sub(d.emptySince) > fallbackEvery {
+	if w.filters() || w.ack != nil || w.expired(now) || now.Sub(d.emptySince) > fallbackInterval {
 		d.wake()
 	}
 	first = !d.running
@@ -209,7 +209,7 @@ func (w *waiter) note(err error) {
 // drop removes a waiter without a result. The dispatcher exits when its last waiter is gone.
 func (d *dispatcher) drop(w *waiter) {
 	if d.remove(w); len(d.waiters) == 0 {
-		d.nudge()
+		d.endPause()
 	}
 }
 

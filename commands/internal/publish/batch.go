@@ -63,7 +63,7 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 	for len(jobs) > 0 {
 		n := 1
 		for n < len(jobs) && jobs[n].channel.ID == jobs[0].channel.ID && jobs[n].table == jobs[0].table &&
-			jobs[n].amqp == jobs[0].amqp && jobs[n].separately() == jobs[0].separately() {
+			jobs[n].amqp == jobs[0].amqp && jobs[n].refusesPerQueue() == jobs[0].refusesPerQueue() {
 			n++
 		}
 		w := newWrite(jobs[:n])
@@ -84,7 +84,7 @@ type write struct {
 	jobs        []*publishJob
 	columns     *publishColumns
 	reservation *deliver.Reservation // the waiting consumer to deliver to directly; nil if there is none
-	result      written
+	result      writeResult
 }
 
 func newWrite(jobs []*publishJob) *write { return &write{jobs: jobs, columns: newPublishColumns(jobs)} }
@@ -111,8 +111,8 @@ func (x *write) statement(way lockWaitMode) stmt.Statement {
 	})
 }
 
-// written is the result of leat_core.write_messages (SQL type leat.written).
-type written struct {
+// writeResult is the result of leat_core.write_messages (SQL type leat.written).
+type writeResult struct {
 	ids                  pgtype.FlatArray[int64]
 	statuses             []string
 	offsets              []*eventstore.Offset
@@ -132,14 +132,14 @@ type written struct {
 }
 
 // responses unpacks the arrays into one result per message.
-func (w *written) responses(messages int) ([]messageResult, error) {
+func (w *writeResult) responses(messages int) ([]messageResult, error) {
 	responses := make([]messageResult, messages)
 	for i := range responses {
 		a := &responses[i]
-		a.id, a.offset = eventstore.MessageID(get(w.ids, i)), get(w.offsets, i)
-		a.status = cmp.Or(publishStatus(get(w.statuses, i)), stored)
-		a.version = get(w.versions, i).Int64
-		if note := get(w.notes, i); a.status != duplicate {
+		a.id, a.offset = eventstore.MessageID(getCell(w.ids, i)), getCell(w.offsets, i)
+		a.status = cmp.Or(publishStatus(getCell(w.statuses, i)), stored)
+		a.version = getCell(w.versions, i).Int64
+		if note := getCell(w.notes, i); a.status != duplicate {
 			a.refuser = note.String
 		} else if note.Valid {
 			var first []struct {
@@ -150,28 +150,28 @@ func (w *written) responses(messages int) ([]messageResult, error) {
 				return nil, fmt.Errorf("read the outcome of message %d: %w", a.id, err)
 			}
 			for _, arrival := range first {
-				a.arrive(routed{name: arrival.Target, dead: arrival.Dead})
+				a.recordArrival(routedCopy{name: arrival.Target, dead: arrival.Dead})
 			}
 		}
 	}
 	if w.copies != nil {
-		only := []routed{{id: eventstore.ChannelID(w.targets[0]), name: w.names[0]}}
+		only := []routedCopy{{id: eventstore.ChannelID(w.targets[0]), name: w.names[0]}}
 		for i := range responses {
 			responses[i].routedTo = only
 		}
 	}
 	for i, n := range w.msgIndexes {
-		to := routed{id: eventstore.ChannelID(w.channels[i]), dead: get(w.dead, i)}
+		to := routedCopy{id: eventstore.ChannelID(w.channels[i]), dead: getCell(w.dead, i)}
 		if at, copied := slices.BinarySearch(w.targets, w.channels[i]); copied {
 			to.name = w.names[at]
 		}
-		responses[n-1].arrive(to)
+		responses[n-1].recordArrival(to)
 	}
 	return responses, nil
 }
 
-// arrive records that a copy reached a channel, or that the message itself did if the channel's name is empty.
-func (a *messageResult) arrive(to routed) {
+// recordArrival records that a copy reached a channel, or that the message itself did if the channel's name is empty.
+func (a *messageResult) recordArrival(to routedCopy) {
 	if to.name == "" {
 		a.dead = to.dead
 	} else {

@@ -21,8 +21,8 @@ func (m *Message) checkCauses(f *check.Faults, i int) {
 	}
 }
 
-// ordered returns a copy of ids that is sorted and has no repeats.
-func ordered(ids []eventstore.MessageID) []eventstore.MessageID {
+// sortedUnique returns a copy of ids that is sorted and has no repeats.
+func sortedUnique(ids []eventstore.MessageID) []eventstore.MessageID {
 	ids = slices.Clone(ids)
 	slices.Sort(ids)
 	return slices.Compact(ids)
@@ -30,11 +30,11 @@ func ordered(ids []eventstore.MessageID) []eventstore.MessageID {
 
 // addCauses stores the CausedBy IDs of message i in the columns of a batch of n messages.
 func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
-	ids = ordered(ids)
-	set(&c.causes, n, i, ids)
+	ids = sortedUnique(ids)
+	setCell(&c.causes, n, i, ids)
 	c.latestCause = max(c.latestCause, ids[len(ids)-1])
 	data := domain.AppendCauses(append(make([]byte, 0, 64), `{"causedBy":[`...), ids)
-	set(&c.extras, n, i, stmt.Text(string(append(data, "]}"...))))
+	setCell(&c.extras, n, i, stmt.Text(string(append(data, "]}"...))))
 }
 
 // placeCauses moves the causes that belong to another log into a header, so that they are never looked up. named is
@@ -63,7 +63,7 @@ func (m *Message) placeCauses(own, named eventstore.LogID) {
 		delete(headers, domain.CauseLogHeader)
 	}
 	if own.Foreign(named) {
-		headers[domain.ForeignCausesHeader], _ = json.Marshal(domain.ForeignCauses{Log: named, MessageIDs: ordered(m.CausedBy)}.String())
+		headers[domain.ForeignCausesHeader], _ = json.Marshal(domain.ForeignCauses{Log: named, MessageIDs: sortedUnique(m.CausedBy)}.String())
 		m.CausedBy = nil
 	}
 	if m.Headers = nil; len(headers) > 0 {
@@ -89,7 +89,7 @@ func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submi
 	for _, i := range p.pending {
 		ids = append(ids, p.messages[i].CausedBy...)
 	}
-	ids = ordered(ids)
+	ids = sortedUnique(ids)
 	slices.Reverse(ids) // newest first, so that messages dropped by retention come last
 	refused, verdicts := map[eventstore.MessageID]bool{}, map[eventstore.ChannelID]error{}
 	for missing := 0; len(ids) > 0 && missing < maxMissingCauses; missing++ {

@@ -44,7 +44,7 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 		routes:     routes{table: jobs[0].table},
 		channel:    jobs[0].channel.ID,
 		amqp:       jobs[0].amqp,
-		separately: jobs[0].separately(),
+		separately: jobs[0].refusesPerQueue(),
 		keys:       make([]string, 0, n),
 		payloads:   make([][]byte, 0, n),
 	}
@@ -57,8 +57,8 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 			to.message += len(c.keys)
 			c.copies = append(c.copies, to)
 		}
-		if p.unchanged != "" {
-			set(&c.unchanged, n, len(c.keys), stmt.Text(p.unchanged))
+		if p.expectedVersions != "" {
+			setCell(&c.unchanged, n, len(c.keys), stmt.Text(p.expectedVersions))
 		}
 		request++
 		for _, i := range p.pending {
@@ -103,47 +103,47 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 	}
 	c.payloads = append(c.payloads, payload)
 	if m.ContentType != "" && m.ContentType != JSON {
-		set(&c.contentTypes, n, i, stmt.Text(m.ContentType))
+		setCell(&c.contentTypes, n, i, stmt.Text(m.ContentType))
 	}
 	if len(m.Headers) > 0 {
-		set(&c.headers, n, i, stmt.Text(string(m.Headers)))
+		setCell(&c.headers, n, i, stmt.Text(string(m.Headers)))
 	}
 	if m.Priority != 0 {
-		set(&c.priorities, n, i, int16(m.Priority))
+		setCell(&c.priorities, n, i, int16(m.Priority))
 	}
 	if m.Delay > 0 {
-		set(&c.delays, n, i, stmt.Interval(m.Delay))
+		setCell(&c.delays, n, i, stmt.Interval(m.Delay))
 	}
 	if m.TTL > 0 {
-		set(&c.ttls, n, i, stmt.Interval(m.TTL))
+		setCell(&c.ttls, n, i, stmt.Interval(m.TTL))
 	}
 	if !m.DeliverAt.IsZero() {
-		set(&c.dues, n, i, moment(m.DeliverAt))
+		setCell(&c.dues, n, i, moment(m.DeliverAt))
 	}
 	if !m.ExpiresAt.IsZero() {
-		set(&c.expires, n, i, moment(m.ExpiresAt))
+		setCell(&c.expires, n, i, moment(m.ExpiresAt))
 	}
 	if m.DedupID != "" {
-		set(&c.dedupIDs, n, i, stmt.Text(m.DedupID))
+		setCell(&c.dedupIDs, n, i, stmt.Text(m.DedupID))
 	}
 	if m.ExpectedVersion != nil {
-		set(&c.expected, n, i, pgtype.Int8{Int64: *m.ExpectedVersion, Valid: true})
+		setCell(&c.expected, n, i, pgtype.Int8{Int64: *m.ExpectedVersion, Valid: true})
 	}
 	if actor != "" {
-		set(&c.actors, n, i, stmt.Text(actor))
+		setCell(&c.actors, n, i, stmt.Text(actor))
 	}
 }
 
-// set stores element i of a column, and allocates the column on first use. The other elements are null or 0.
-func set[S ~[]T, T any](column *S, n, i int, value T) {
+// setCell stores element i of a column, and allocates the column on first use. The other elements are null or 0.
+func setCell[S ~[]T, T any](column *S, n, i int, value T) {
 	if *column == nil {
 		*column = make(S, n)
 	}
 	(*column)[i] = value
 }
 
-// get reads a column that may be null.
-func get[S ~[]T, T any](column S, i int) (value T) {
+// getCell reads a column that may be null.
+func getCell[S ~[]T, T any](column S, i int) (value T) {
 	if column != nil {
 		value = column[i]
 	}
@@ -163,9 +163,9 @@ func (c *publishColumns) args(way lockWaitMode) []any {
 	}
 	slices.SortFunc(c.copies, func(a, b route) int { return cmp.Or(cmp.Compare(a.Target, b.Target), a.message-b.message) })
 	for i, to := range c.copies {
-		set(&msgIndexes, len(c.copies), i, int32(to.message+1))
-		set(&targets, len(c.copies), i, int32(to.Target))
-		set(&keys, len(c.copies), i, to.Key)
+		setCell(&msgIndexes, len(c.copies), i, int32(to.message+1))
+		setCell(&targets, len(c.copies), i, int32(to.Target))
+		setCell(&keys, len(c.copies), i, to.Key)
 	}
 	return []any{
 		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dues, c.expires, c.dedupIDs,

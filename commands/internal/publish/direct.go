@@ -33,8 +33,8 @@ func (x *write) deliver(err error) {
 	if c, w := x.columns, &x.result; err == nil && w.delivery.Valid {
 		deliveries = make([]deliver.Delivery, len(w.ids))
 		for i, origin := range w.ids {
-			id := eventstore.MessageID(cmp.Or(get(w.copies, i), origin))
-			headers := get(w.headers, i)
+			id := eventstore.MessageID(cmp.Or(getCell(w.copies, i), origin))
+			headers := getCell(w.headers, i)
 			if headers == nil {
 				headers = json.RawMessage(`{}`)
 			}
@@ -43,9 +43,9 @@ func (x *write) deliver(err error) {
 				MessageID: id, OriginMessageID: eventstore.MessageID(origin),
 				Channel: x.reservation.Queue(), PublishedTo: x.jobs[0].channel.Name, RoutingKey: c.keys[i],
 				Payload:     append([]byte{}, c.payloads[i]...), // copied, because the publisher may reuse its buffer
-				ContentType: cmp.Or(get(c.contentTypes, i).String, JSON), Headers: headers,
+				ContentType: cmp.Or(getCell(c.contentTypes, i).String, JSON), Headers: headers,
 				Priority: int(w.priority.Int16), Attempt: 1, PublishedAt: w.deliveredAt.Time, LeaseUntil: w.leaseUntil.Time,
-				CausedBy: get(c.causes, i),
+				CausedBy: getCell(c.causes, i),
 			}
 		}
 	}

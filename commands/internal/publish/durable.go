@@ -204,7 +204,7 @@ func (pub *Publisher) publishHeld(ctx context.Context, tx pgx.Tx, stream eventst
 		return job, err
 	}
 	job.settle(job.responses)
-	if len(job.pending) > 0 && !job.gone {
+	if len(job.pending) > 0 && !job.channelGone {
 		job.giveUp()
 	}
 	_, err = job.result()

@@ -55,8 +55,8 @@ func (r PublishRequest) limits() limits {
 	return limits{payload, check.MaxHeaders, check.MaxPriority}
 }
 
-// fitted returns the messages with any priority or TTL removed that the channel would reject.
-func fitted(messages []Message, ch core.Channel) []Message {
+// withoutRejectedOptions returns the messages with any priority or TTL removed that the channel would reject.
+func withoutRejectedOptions(messages []Message, ch core.Channel) []Message {
 	if !ch.Stream && !ch.FIFO {
 		return messages
 	}
@@ -142,8 +142,8 @@ func (m *Message) checkTimes(f *check.Faults, i int, now time.Time) {
 	}
 }
 
-// waits reports whether the message cannot be delivered at once.
-func (m *Message) waits(now time.Time) bool { return m.Delay > 0 || m.DeliverAt.After(now) }
+// isDelayed reports whether the message cannot be delivered at once.
+func (m *Message) isDelayed(now time.Time) bool { return m.Delay > 0 || m.DeliverAt.After(now) }
 
 // dueSoon reports whether the message could become ready, or expire, before the next regular sweep.
 func (m *Message) dueSoon(now time.Time) bool {

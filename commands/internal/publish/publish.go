@@ -119,7 +119,7 @@ func (pub *Publisher) preparePublish(ctx context.Context, db stmt.Querier, req P
 		return nil, err
 	}
 	if req.AMQP {
-		req.Messages = fitted(req.Messages, ch)
+		req.Messages = withoutRejectedOptions(req.Messages, ch)
 	}
 	now, err := ClockFor(ctx, db, req.Messages)
 	if err != nil {
@@ -141,7 +141,7 @@ func (pub *Publisher) preparePublish(ctx context.Context, db stmt.Querier, req P
 			break
 		}
 	}
-	p.unchanged = checkExpected(&f, ch, req)
+	p.expectedVersions = checkExpected(&f, ch, req)
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
@@ -223,11 +223,11 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 			return p.fail(publishError(err))
 		default:
 			if job.stale {
-				pub.outdate(job)
+				pub.invalidateRoutes(job)
 			}
 			p.settle(job.responses)
 		}
-		if p.gone {
+		if p.channelGone {
 			if refreshed {
 				break
 			}

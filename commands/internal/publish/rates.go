@@ -31,9 +31,9 @@ type producerRates struct {
 	rates map[producer]*core.Rate
 }
 
-// pass counts the messages of a producer. If the producer publishes too fast, pass counts nothing, and
+// allow counts the messages of a producer. If the producer publishes too fast, pass counts nothing, and
 // returns how long the producer has to wait.
-func (p *producerRates) pass(who producer, perSecond float64, messages int) time.Duration {
+func (p *producerRates) allow(who producer, perSecond float64, messages int) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
@@ -65,7 +65,7 @@ func (pub *Publisher) checkRate(ch core.Channel, actor string, messages int) err
 	if ch.PublishRate == 0 {
 		return nil
 	}
-	wait := pub.producers.pass(producer{ch.ID, producerOf(actor)}, pub.env.Share(ch.PublishRate), messages)
+	wait := pub.producers.allow(producer{ch.ID, producerOf(actor)}, pub.env.Share(ch.PublishRate), messages)
 	if wait == 0 {
 		return nil
 	}

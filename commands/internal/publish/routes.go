@@ -45,8 +45,8 @@ func (pub *Publisher) route(ctx context.Context, p *submission) (routes, error) 
 	return routes{table, copies}, nil
 }
 
-// outdate invalidates the cached routes that the database found stale, so that the next publish reloads them.
-func (pub *Publisher) outdate(job *publishJob) {
+// invalidateRoutes invalidates the cached routes that the database found stale, so that the next publish reloads them.
+func (pub *Publisher) invalidateRoutes(job *publishJob) {
 	pub.routes.Outdated(job.channel.ID, job.table)
 	if !job.channel.Linked {
 		pub.env.Channels.Forget(job.channel.Name)

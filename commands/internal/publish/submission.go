@@ -15,23 +15,23 @@ import (
 
 // submission is a publish in progress. Some of its messages have an outcome, and the others are pending.
 type submission struct {
-	channel     core.Channel
-	actor       string
-	messages    []Message
-	partial     bool
-	amqp        bool
-	input       eventstore.MessageID // default cause for messages without CausedBy; 0: none
-	unchanged   string               // ExpectedVersions as JSON
-	outcomes    []Published
-	pending     []int // indexes of messages that have no outcome yet
-	items       int   // number of pending messages
-	weight      int
-	deliverable bool // at least one message is not delayed
-	dueSoon     bool // at least one message has a short TTL or delay
-	gone        bool // the cached channel ID no longer exists
-	position    eventstore.Position
-	refused     check.Faults // why the request was refused
-	stored      int          // number of messages that were stored
+	channel          core.Channel
+	actor            string
+	messages         []Message
+	partial          bool
+	amqp             bool
+	input            eventstore.MessageID // default cause for messages without CausedBy; 0: none
+	expectedVersions string               // ExpectedVersions as JSON
+	outcomes         []Published
+	pending          []int // indexes of messages that have no outcome yet
+	items            int   // number of pending messages
+	weight           int
+	deliverable      bool // at least one message is not delayed
+	dueSoon          bool // at least one message has a short TTL or delay
+	channelGone      bool // the cached channel ID no longer exists
+	position         eventstore.Position
+	refused          check.Faults // why the request was refused
+	stored           int          // number of messages that were stored
 }
 
 // publishStatus is the SQL type leat.write_status.
@@ -58,13 +58,13 @@ type messageResult struct {
 	status   publishStatus
 	dead     bool               // the message went to the dead letters
 	offset   *eventstore.Offset // set only in a stream
-	routedTo []routed
+	routedTo []routedCopy
 	refuser  string // the queue's name for queueFull and overLimit; the routing key for versionConflict
 	version  int64  // the message's version, or the key's current version for versionConflict
 }
 
-// routed is a channel that got a copy.
-type routed struct {
+// routedCopy is a channel that got a copy.
+type routedCopy struct {
 	id   eventstore.ChannelID
 	name string
 	dead bool // the copy went to the dead letters
@@ -98,7 +98,7 @@ func (p *submission) addPending(now time.Time) {
 		}
 		p.pending = append(p.pending, i)
 		p.weight += p.messages[i].weight()
-		p.deliverable = p.deliverable || !p.messages[i].waits(now)
+		p.deliverable = p.deliverable || !p.messages[i].isDelayed(now)
 		p.dueSoon = p.dueSoon || p.messages[i].dueSoon(now)
 	}
 	p.items = len(p.pending)
@@ -146,7 +146,7 @@ func (p *submission) settleOne(i int, a messageResult) bool {
 		}
 		p.outcomes[i] = outcome
 		p.position = max(p.position, eventstore.Position(a.id))
-		if a.refuser != "" && p.separately() {
+		if a.refuser != "" && p.refusesPerQueue() {
 			return p.refuseRequest(i, fullQueue(a.refuser))
 		}
 		return true
@@ -175,14 +175,14 @@ func (p *submission) settleOne(i int, a messageResult) bool {
 		return p.refuseRequest(i, eventstore.NewError(eventstore.ProducerRefused,
 			"The channel %s does not take messages of the producer %q.", p.channel.Name, producerOf(p.actor)))
 	case channelGone:
-		p.gone = true
+		p.channelGone = true
 	case busy, refusedWithOthers:
 	}
 	return false
 }
 
-// separately reports whether a full queue refuses only its own copy of a message.
-func (p *submission) separately() bool { return p.amqp && p.partial }
+// refusesPerQueue reports whether a full queue refuses only its own copy of a message.
+func (p *submission) refusesPerQueue() bool { return p.amqp && p.partial }
 
 func fullQueue(name string) *eventstore.Error {
 	e := eventstore.NewError(eventstore.QueueFull, "The queue %s is full.", name)
@@ -205,9 +205,9 @@ func (p *submission) refuseRequest(i int, e *eventstore.Error) (settled bool) {
 // moveTo switches to a channel that was recreated under the same name, which may reject messages that the old one
 // allowed.
 func (p *submission) moveTo(ch core.Channel) {
-	p.channel, p.gone = ch, false
+	p.channel, p.channelGone = ch, false
 	if p.amqp {
-		p.messages = fitted(p.messages, ch)
+		p.messages = withoutRejectedOptions(p.messages, ch)
 	}
 	still := p.pending[:0:0]
 	for _, i := range p.pending {
@@ -251,7 +251,7 @@ func (p *submission) result() (PublishResult, error) {
 	if err := p.refused.Err(); err != nil {
 		return PublishResult{}, err
 	}
-	if p.gone {
+	if p.channelGone {
 		return PublishResult{}, core.ChannelNotFound(p.channel.Name)
 	}
 	return PublishResult{Messages: p.outcomes, Position: p.position}, nil

@@ -57,7 +57,7 @@ func (p *submission) checkOnly(ctx context.Context, db stmt.Querier, hold bool) 
 		key     *string
 		version int64
 	)
-	if err := stmt.QueryRow(ctx, db, changedKeySQL, []any{p.channel.Name, p.unchanged, hold}, &key, &version); err != nil {
+	if err := stmt.QueryRow(ctx, db, changedKeySQL, []any{p.channel.Name, p.expectedVersions, hold}, &key, &version); err != nil {
 		return PublishResult{}, stmt.NotExecuted(err)
 	}
 	if key != nil {

@@ -34,11 +34,11 @@ type rewriteKey struct {
 
 func (s *Segment) index(r Rewrite) {
 	if s.rewrites == nil {
-		s.rewrites, s.recorded = map[rewriteKey]Claim{}, map[place]domain.Position{}
+		s.rewrites, s.recorded = map[rewriteKey]Claim{}, map[eventField]domain.Position{}
 	}
 	key := rewriteKey{r.Position, r.Field, r.Now}
 	if _, known := s.rewrites[key]; !known && r.Allowed() {
-		at := place{r.Position, r.Field}
+		at := eventField{r.Position, r.Field}
 		s.rewrites[key], s.recorded[at] = Claim{Rewrite: r, After: s.recorded[at]}, r.Event
 	}
 }

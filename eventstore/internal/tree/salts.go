@@ -86,8 +86,8 @@ func (s *salts) destroy(node uint32) {
 	clear(s.recent[:])
 }
 
-// keep destroys all salts except those of the events at some offsets, which are in order.
-func (s *salts) keep(offsets []int64) {
+// keepOnly destroys all salts except those of the events at some offsets, which are in order.
+func (s *salts) keepOnly(offsets []int64) {
 	kept := salts{seeds: map[uint32]Salt{}}
 	var visit func(node uint32, offsets []int64)
 	visit = func(node uint32, offsets []int64) {

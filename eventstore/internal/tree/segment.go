@@ -39,13 +39,13 @@ type Segment struct {
 	salts    salts
 	nodes    map[int64]tlog.Hash // subtree hashes by tlog.StoredHashIndex; loaded lazily
 	rewrites map[rewriteKey]Claim
-	recorded map[place]domain.Position // the latest log.resealed event for each field that an erasure rewrote
+	recorded map[eventField]domain.Position // the latest log.resealed event for each field that an erasure rewrote
 	buffer   []byte
 
 	// State accumulated by calls of Hash.
-	leaves   []leaf // the hashed leaves, in log order
-	claims   []Claim
-	stranger domain.Position // position of a hashed event that does not belong to the segment
+	leaves       []leaf // the hashed leaves, in log order
+	claims       []Claim
+	foreignEvent domain.Position // position of a hashed event that does not belong to the segment
 }
 
 // run is a number of events with consecutive positions and leaves.
@@ -200,7 +200,7 @@ func (s *Segment) Group(index int64) (positions []domain.Position) {
 func (s *Segment) Hash(e *wire.Event) (tlog.Hash, bool) {
 	index, member := s.Index(e.Position)
 	if n := len(s.leaves); !member || n > 0 && s.leaves[n-1].index >= index {
-		s.stranger = e.Position
+		s.foreignEvent = e.Position
 		return tlog.Hash{}, false
 	}
 	return s.hashAt(index, e), true
@@ -216,7 +216,7 @@ func (s *Segment) hashAt(index int64, e *wire.Event) tlog.Hash {
 }
 
 // Forget discards the leaves and other state that calls to Hash have accumulated.
-func (s *Segment) Forget() { s.leaves, s.claims, s.stranger = nil, nil, 0 }
+func (s *Segment) Forget() { s.leaves, s.claims, s.foreignEvent = nil, nil, 0 }
 
 // Salt returns the current salt of a field.
 func (s *Segment) Salt(index int64, field int) Salt {
@@ -250,7 +250,7 @@ func (s *Segment) Prune(keep []domain.Position) error {
 		return err
 	}
 	s.runs, s.nodes, s.leaves = kept.runs, nodes, nil
-	s.salts.keep(offsets)
+	s.salts.keepOnly(offsets)
 	s.Rewrites = slices.DeleteFunc(s.Rewrites, func(r Rewrite) bool { _, member := s.Index(r.Position); return !member })
 	if len(offsets) == 0 {
 		s.Channels = map[domain.ChannelID]string{}

@@ -52,8 +52,8 @@ func (c *Claim) Unaccounted() error {
 func (s *Segment) Verify() ([]Claim, error) {
 	defer s.Forget()
 	claims, gone := s.claims, s.Events()-int64(len(s.leaves))
-	if s.stranger > 0 {
-		return nil, fmt.Errorf("event %d was not sealed", s.stranger)
+	if s.foreignEvent > 0 {
+		return nil, fmt.Errorf("event %d was not sealed", s.foreignEvent)
 	}
 	if gone > 0 {
 		return nil, fmt.Errorf("%d events are gone", gone)
@@ -67,7 +67,7 @@ func (s *Segment) Verify() ([]Claim, error) {
 }
 
 // Begun reports whether Hash has seen an event.
-func (s *Segment) Begun() bool { return len(s.leaves) > 0 || s.stranger > 0 }
+func (s *Segment) Begun() bool { return len(s.leaves) > 0 || s.foreignEvent > 0 }
 
 // Follows reports whether the segment extends the Merkle tree exactly where the given earlier segment ends, and its
 // root covers that earlier tree.
@@ -88,11 +88,11 @@ func CheckTimes(e *wire.Event) error {
 // Erasures collects the changes recorded by message.erased events. The zero value is empty.
 type Erasures struct {
 	messages map[[2]domain.Position]bool // set of pairs: a message's position, and that of its message.erased event
-	edits    map[place][]domain.Position
+	edits    map[eventField][]domain.Position
 }
 
-// place is a field of an event.
-type place struct {
+// eventField is a field of an event.
+type eventField struct {
 	position domain.Position
 	field    string
 }
@@ -103,7 +103,7 @@ func (x *Erasures) Note(e *wire.Event) {
 		return
 	}
 	if x.messages == nil {
-		x.messages, x.edits = map[[2]domain.Position]bool{}, map[place][]domain.Position{}
+		x.messages, x.edits = map[[2]domain.Position]bool{}, map[eventField][]domain.Position{}
 	}
 	for _, id := range e.Messages {
 		x.messages[[2]domain.Position{domain.Position(id), e.Position}] = true
@@ -120,7 +120,7 @@ func (x *Erasures) Note(e *wire.Event) {
 	for _, edit := range data.Edits {
 		for _, field := range fieldsOf(edit.Op) {
 			for _, position := range edit.Events {
-				at := place{position, FieldNames[field]}
+				at := eventField{position, FieldNames[field]}
 				x.edits[at] = append(x.edits[at], e.Position)
 			}
 		}
@@ -150,7 +150,7 @@ func (x *Erasures) Account(c *Claim) domain.Position {
 	if c.Marker > c.Position && x.messages[[2]domain.Position{c.Position, c.Marker}] {
 		return c.Marker
 	}
-	for _, erasure := range x.edits[place{c.Position, c.Field}] {
+	for _, erasure := range x.edits[eventField{c.Position, c.Field}] {
 		if c.Marker == 0 && erasure > max(c.Position, c.After) && (c.Event == 0 || erasure < c.Event) {
 			return erasure
 		}

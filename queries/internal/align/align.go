@@ -96,15 +96,15 @@ func (a *aligner) row(n int) domain.StoredOffset {
 	return domain.StoredOffset{Partition: n, Offset: nothing}
 }
 
-// known reports whether a projector has ever read the partition into this read model.
-func (a *aligner) known(partition int) bool {
+// wasRead reports whether a projector has ever read the partition into this read model.
+func (a *aligner) wasRead(partition int) bool {
 	return a.row(partition).Offset >= 0 || a.row(checkRow(partition)).MessageID != 0
 }
 
-// complete returns the offset below which the read model has all messages of a partition.
-func (a *aligner) complete(partition int) eventstore.Offset {
+// completeBelow returns the offset below which the read model has all messages of a partition.
+func (a *aligner) completeBelow(partition int) eventstore.Offset {
 	next := max(a.row(partition).Offset, a.row(checkRow(partition)).Offset) + 1
-	if !a.known(partition) {
+	if !a.wasRead(partition) {
 		return max(next, a.start)
 	}
 	return next
@@ -124,7 +124,7 @@ func (a *aligner) lock(rows ...int) []int {
 // result of checking that range must be stored.
 func (a *aligner) gaps() (gaps []gap, due []int) {
 	for partition, cursor := range a.Cursors {
-		g, last := gap{a.complete(partition), cursor}, a.row(checkRow(partition))
+		g, last := gap{a.completeBelow(partition), cursor}, a.row(checkRow(partition))
 		replayed := false // the caller is rereading offsets that were already checked, so that check is outdated
 		for _, next := range a.request.Next {
 			if next.Partition == partition {
@@ -170,18 +170,18 @@ func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error
 }
 
 // searched returns the row that records how far a partition was searched without finding a missing message.
-func (a *aligner) searched(partition int, g gap, found finding) domain.StoredOffset {
+func (a *aligner) searched(partition int, g gap, found searchResult) domain.StoredOffset {
 	row := a.row(checkRow(partition))
 	row.Offset = min(g.high, max(g.low, found.reached)) - 1
 	return row
 }
 
 // rewind requests a reset of the point, to redeliver a message that the read model lacks.
-func (a *aligner) rewind(found finding) domain.Alignment {
+func (a *aligner) rewind(found searchResult) domain.Alignment {
 	switch lock := a.lock(found.Partition); {
 	case lock != nil: // lock first: another projector may have just applied the missing message
 		return domain.Alignment{Lock: lock}
-	case !a.known(found.Partition):
+	case !a.wasRead(found.Partition):
 		return mismatch("Point %s has passed offset %d, but the read model has no stored offset for it. "+
 			"Reset the point to the first message that the read model lacks.", a.point, found.Missing)
 	case found.Missing < a.First:
@@ -206,7 +206,7 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 	}
 	newest, gaps, complete := a.newest(), make([]gap, before), a.End
 	for partition := range gaps {
-		gaps[partition] = gap{a.complete(partition), min(newest.Offset+1, a.End)}
+		gaps[partition] = gap{a.completeBelow(partition), min(newest.Offset+1, a.End)}
 		complete = min(complete, max(gaps[partition].low, gaps[partition].high))
 	}
 	found, err := a.search(ctx, gaps)

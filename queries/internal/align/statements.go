@@ -89,8 +89,8 @@ from leat.points p
 cross join lateral leat_core.first_missing(p, array(select int8range(g.low, g.high) from unnest($3::bigint[], $4::bigint[]) g (low, high)), $5, $6) m (place)
 where p.channel_id = $1 and p.name = $2`
 
-// finding is the result of a search for a missing message.
-type finding struct {
+// searchResult is the result of a search for a missing message.
+type searchResult struct {
 	Missing   eventstore.Offset // first offset that the read model lacks; -1 if there is none
 	Partition int
 
@@ -100,7 +100,7 @@ type finding struct {
 
 // search looks for a message that the read model lacks, in the first alignPage offsets of gaps, which has one range per
 // partition.
-func (a *aligner) search(ctx context.Context, gaps []gap) (finding, error) {
+func (a *aligner) search(ctx context.Context, gaps []gap) (searchResult, error) {
 	var lows, highs []int64
 	all := gap{low: a.End}
 	for _, g := range gaps {
@@ -109,10 +109,10 @@ func (a *aligner) search(ctx context.Context, gaps []gap) (finding, error) {
 		}
 	}
 	if all.low >= all.high {
-		return finding{Missing: nothing}, nil
+		return searchResult{Missing: nothing}, nil
 	}
 	end := min(all.high, all.low+alignPage)
-	found, err := query[finding](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)
+	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)
 	found.reached, found.more = end, end < all.high
 	return found, err
 }

@@ -20,7 +20,7 @@ func propertiesKey(b rabbitmq.Binding) string {
 	if len(b.Arguments) == 0 {
 		return cmp.Or(escapeKey(b.RoutingKey), "~")
 	}
-	text, _ := json.Marshal(with(b.Arguments, object{})) // canonical JSON, so that the hash is the same before and after the binding is stored
+	text, _ := json.Marshal(withFields(b.Arguments, object{})) // canonical JSON, so that the hash is the same before and after the binding is stored
 	hash := sha256.Sum256(text)
 	return escapeKey(b.RoutingKey) + "~" + base64.RawURLEncoding.EncodeToString(hash[:9])
 }
@@ -69,7 +69,7 @@ func (c *call) bindings() (any, error) {
 	}
 	var items []object
 	for _, b := range list {
-		items = append(items, with(b, object{"properties_key": propertiesKey(b)}))
+		items = append(items, withFields(b, object{"properties_key": propertiesKey(b)}))
 	}
 	if c.path("key") != "" {
 		return c.columns(items)[0], nil

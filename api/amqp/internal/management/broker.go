@@ -65,7 +65,7 @@ func (c *call) visibleConnections() []Connection {
 func (c *call) connections() (any, error) {
 	var items []object
 	for _, k := range c.visibleConnections() {
-		items = append(items, with(k, object{"node": c.Node, "type": "network", "protocol": "AMQP 0-9-1"}))
+		items = append(items, withFields(k, object{"node": c.Node, "type": "network", "protocol": "AMQP 0-9-1"}))
 	}
 	return c.list(items, "name")
 }
@@ -90,7 +90,7 @@ func (c *call) consumersOf(channel string) []object {
 			if !c.selects(k.VHost) || !c.Access.Sees(c.identity, one.VHost, one.Channel) || channel != "" && channel != one.Channel {
 				continue
 			}
-			items = append(items, with(one, object{
+			items = append(items, withFields(one, object{
 				"queue": object{"name": rabbitmq.AddressOf(k.VHost, one.Channel, false).Name, "vhost": k.VHost},
 				"channel_details": object{
 					"name": fmt.Sprintf("%s (%d)", k.Name, one.Number), "number": one.Number, "connection_name": k.Name, "user": k.User, "node": c.Node,

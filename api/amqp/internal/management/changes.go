@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	maxBody    = 8 << 20
-	readWithin = time.Minute
+	maxBody     = 8 << 20
+	readTimeout = time.Minute
 )
 
 // read returns the request body, which counts against the broker's memory budget until the request ends.
@@ -33,7 +33,7 @@ func (c *call) read() ([]byte, error) {
 		return nil, err
 	}
 	control := http.NewResponseController(c.w)
-	_ = control.SetReadDeadline(time.Now().Add(readWithin)) // not every ResponseWriter supports deadlines
+	_ = control.SetReadDeadline(time.Now().Add(readTimeout)) // not every ResponseWriter supports deadlines
 	body, err := io.ReadAll(io.LimitReader(c.r.Body, maxBody+1))
 	_ = control.SetReadDeadline(time.Time{})
 	if err != nil {

@@ -224,11 +224,11 @@ func (c *call) failure(err error) object {
 	case http.StatusUnauthorized: // some tools send their password only after a challenge
 		c.w.Header().Set("WWW-Authenticate", `Basic realm="Leat"`)
 	}
-	return with(problem, object{"error": name, "reason": problem.Detail})
+	return withFields(problem, object{"error": name, "reason": problem.Detail})
 }
 
-// with adds the fields of a struct to an object.
-func with(fields any, o object) object {
+// withFields adds the fields of a struct to an object.
+func withFields(fields any, o object) object {
 	text, _ := json.Marshal(fields) // all callers pass structs with a JSON form
 	_ = json.Unmarshal(text, &o)
 	return o

@@ -78,7 +78,7 @@ func (c *call) queues() (any, error) {
 		if c.name != "" {
 			item["consumer_details"] = c.consumersOf(q.channel)
 		}
-		items = append(items, with(q, item))
+		items = append(items, withFields(q, item))
 	}
 	return c.list(items, "name")
 }

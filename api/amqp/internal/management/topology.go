@@ -84,7 +84,7 @@ func tagsOf(role string) []string {
 
 func objects[T any](list []T) (items []object) {
 	for _, one := range list {
-		items = append(items, with(one, object{}))
+		items = append(items, withFields(one, object{}))
 	}
 	return items
 }
@@ -126,7 +126,7 @@ func (c *call) vhosts() (any, error) {
 				sum.add(queues[i].counts)
 			}
 		}
-		items = append(items, with(v, sum.into(object{"description": "", "tags": []string{}, "tracing": false, "cluster_state": object{c.Node: "running"}})))
+		items = append(items, withFields(v, sum.into(object{"description": "", "tags": []string{}, "tracing": false, "cluster_state": object{c.Node: "running"}})))
 	}
 	return c.list(items, "name")
 }

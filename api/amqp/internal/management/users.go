@@ -20,7 +20,7 @@ func (c *call) users() (any, error) {
 	}
 	var items []object
 	for _, u := range users {
-		items = append(items, with(rabbitmq.UserDefinition{Name: u.Name, Tags: tagsOf(u.Role)}, object{}))
+		items = append(items, withFields(rabbitmq.UserDefinition{Name: u.Name, Tags: tagsOf(u.Role)}, object{}))
 	}
 	return c.list(items, "name")
 }

@@ -102,9 +102,9 @@ func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
 	case p.Code == eventstore.MessageNotFound && command == "trace" && cmd.Flags().Changed("archive"):
 		return "leat find --archive shows the ids of its messages; without --archive, the broker has the newer ones"
 	case p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "No consumer "):
-		return suggest("leat consumers", first) + " lists their names"
+		return shellCommand("leat consumers", first) + " lists their names"
 	case p.Code == eventstore.ChannelConflict && flag != nil && strings.HasPrefix(field, "policy."):
-		return "to change it, run " + suggest("leat channel alter", first, asGiven(flag)...)
+		return "to change it, run " + shellCommand("leat channel alter", first, flagArguments(flag)...)
 	case command == "find" && (p.Code == eventstore.ChannelNotFound || p.Code == eventstore.InvalidRequest):
 		return "the argument is a pattern of channels; say what to find with --text, --key, --dedup-id, --header or --payload"
 	case command == "publish" && p.Code == eventstore.UnknownField && cmd.Flags().Changed("ndjson"):
@@ -114,7 +114,7 @@ func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
 	case (command == "pause" || command == "resume") && field == "policy.paused" && strings.Contains(p.Detail, "queues only"):
 		return "for a stream, name one of its points too: leat " + command + " <stream> <point>"
 	case p.Code == eventstore.InvalidField && strings.Contains(p.Detail, "policy versioned"):
-		return "for a stream, run " + suggest("leat channel alter", first, "--versioned")
+		return "for a stream, run " + shellCommand("leat channel alter", first, "--versioned")
 	case p.Code == eventstore.BatchEmpty && slices.Contains(cmd.Flags().Args(), "-") && command != "transact":
 		return "stdin was empty"
 	case p.Code == eventstore.NotFound && slices.Contains(cmd.Flags().Args(), ""):
@@ -132,10 +132,10 @@ func hasPath(broker string) bool {
 	return err == nil && address.Scheme != "unix" && strings.Trim(address.Path, "/") != ""
 }
 
-// asGiven returns the command-line arguments that reproduce a flag's value.
-func asGiven(flag *pflag.Flag) (words []string) {
+// flagArguments returns the command-line arguments that reproduce a flag's value.
+func flagArguments(flag *pflag.Flag) (words []string) {
 	value := flag.Value
-	if wrapped, ok := value.(*spelled); ok {
+	if wrapped, ok := value.(*translatedFlag); ok {
 		value = wrapped.Value
 	}
 	values := []string{value.String()}

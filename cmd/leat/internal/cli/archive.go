@@ -55,7 +55,7 @@ func archiveCommand(c *cli) *cobra.Command {
 			return err
 		}
 		var at, end atomic.Int64
-		done := follow(c.ctx(), "archiving", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
+		done := pollProgress(c.ctx(), "archiving", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
 		manifest, added, err := archive.Write(c.ctx(), c.log(), *to, format, func(to, settled eventstore.Position) {
 			at.Store(int64(to))
 			end.Store(int64(settled))

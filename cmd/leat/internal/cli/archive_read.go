@@ -66,7 +66,7 @@ func skippingDamage(do func(c *call) error) func(c *call) error {
 			return err
 		}
 		if err != nil && exitCode(err) != exitNothing {
-			c.cmd.PrintErrln("leat: without the damaged files:", plain(err.Error()))
+			c.cmd.PrintErrln("leat: without the damaged files:", terminalSafe(err.Error()))
 		}
 		return api.NewProblem(eventstore.ArchiveDamaged, strings.Join(details, " ")+" The result leaves out what happened there.")
 	}
@@ -87,7 +87,7 @@ func (c *call) addIndexes(location string) error {
 	if c.cmd.Flags().Changed("format") {
 		return wrongUsage(c.cmd, "--index takes no --format: it writes no events")
 	}
-	show, hide := share("indexing")
+	show, hide := showProgressBar("indexing")
 	manifest, added, err := archive.AddIndexes(c.ctx(), location, func(done, end eventstore.Position) { show(int64(done), int64(end)) })
 	if hide(); err != nil {
 		return err
@@ -96,7 +96,7 @@ func (c *call) addIndexes(location string) error {
 }
 
 func (c *call) repairArchive(location string) error {
-	done := spin("checking files")
+	done := showSpinner("checking files")
 	manifest, repaired, err := archive.Repair(c.ctx(), c.log(), location)
 	if done(); err != nil && !isDamage(err) {
 		return err

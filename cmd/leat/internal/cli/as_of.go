@@ -9,7 +9,7 @@ import (
 
 // asOfFlag is a flag for a moment in the past: a position of the log, a time, or an age.
 type asOfFlag struct {
-	moment
+	timeFlag
 	position eventstore.Position // 0 if a time or an age was given
 }
 
@@ -25,7 +25,7 @@ func (f *asOfFlag) String() string {
 	if f.position > 0 {
 		return f.position.String()
 	}
-	return f.moment.String()
+	return f.timeFlag.String()
 }
 
 // Set parses the value.
@@ -35,14 +35,14 @@ func (f *asOfFlag) Set(text string) error {
 		return nil
 	}
 	f.position = 0
-	return f.moment.Set(text)
+	return f.timeFlag.Set(text)
 }
 
 // Type is the name of the value in --help.
 func (f *asOfFlag) Type() string { return "position|time|age" }
 
-// lookAt makes the command's queries return the historical state that --as-of selects, if the flag is set.
-func (f *asOfFlag) lookAt(c *call) {
+// apply makes the command's queries return the historical state that --as-of selects, if the flag is set.
+func (f *asOfFlag) apply(c *call) {
 	if at := f.String(); at != "" {
 		c.broker = c.broker.AsOf(at)
 	}

@@ -30,7 +30,7 @@ type benchConfig struct {
 	duration    time.Duration // time limit of the run; 0 is no limit
 	rate        int           // messages published per second; 0 is no limit
 	push        bool          // consume by WebSocket
-	bare        bool          // messages have only a payload
+	payloadOnly bool          // messages have only a payload
 	subscribers int           // number of stream subscribers
 	mode        string        // of a queue; "" is standard
 	keys        int           // number of routing keys, used round-robin; 0 is none
@@ -83,7 +83,7 @@ func benchWork(c *cli, work, short, long string) *cobra.Command {
 	flags := cmd.Flags()
 	flags.IntVarP(&config.workers, "workers", "w", 8, fmt.Sprintf("concurrent publishers or consumers, 1 to %d", benchMaxWorkers))
 	flags.IntVarP(&config.size, "size", "s", 256, fmt.Sprintf("bytes of a payload, %d to %d", benchMinSize, benchMaxSize))
-	flags.BoolVar(&config.bare, "bare", false, "send only a payload: no routing key, headers or dedup id")
+	flags.BoolVar(&config.payloadOnly, "bare", false, "send only a payload: no routing key, headers or dedup id")
 	if work == benchConsume {
 		flags.IntVarP(&config.count, "count", "n", 20_000, "messages to consume")
 		flags.DurationVarP(&config.duration, "duration", "d", 0, "end after this time, even if messages are left")

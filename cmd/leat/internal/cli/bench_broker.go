@@ -16,19 +16,19 @@ import (
 // brokerToBench finds a broker at c.url. If no URL was given and no broker responds, it starts one and changes c.url.
 // stop shuts that broker down.
 func (c *cli) brokerToBench(cmd *cobra.Command) (started bool, stop func() error, err error) {
-	err = c.live(cmd.Context())
+	err = c.awaitLive(cmd.Context())
 	_, absent := unreachableError(err)
 	if named := c.isSet("url") || c.context != ""; !absent || named {
 		return false, func() error { return nil }, err
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "leat: no broker responds at %s; starting one for this measurement\n", c.url)
-	defer spin("start")()
+	defer showSpinner("start")()
 	stop, err = c.startBroker(cmd.Context(), "")
 	return true, stop, err
 }
 
-// live waits until the broker responds.
-func (c *cli) live(ctx context.Context) error {
+// awaitLive waits until the broker responds.
+func (c *cli) awaitLive(ctx context.Context) error {
 	broker, err := c.connect()
 	if err != nil {
 		return err
@@ -59,7 +59,7 @@ func (c *cli) startBroker(ctx context.Context, tempDir string) (stop func() erro
 	}
 	c.url, c.saved = "http://"+listener.Addr().String(), &savedContext{} // a saved context must not redirect the load
 	// The request waits in the listen backlog until the broker serves.
-	if err := c.live(ctx); err != nil {
+	if err := c.awaitLive(ctx); err != nil {
 		if failed := stop(); failed != nil && ctx.Err() == nil {
 			return nil, failed // the broker's own error says why it does not respond
 		}

@@ -31,14 +31,14 @@ const (
 // load is one benchmark run.
 type load struct {
 	benchConfig
-	broker   *client.Client
-	channel  string
-	began    time.Time
-	next     atomic.Int64  // number of the next message
-	ahead    chan struct{} // semaphore that limits the unconsumed messages; nil: no limit
-	publish  *side
-	consume  *side
-	expected int64 // number of deliveries to wait for
+	broker       *client.Client
+	channel      string
+	began        time.Time
+	next         atomic.Int64  // number of the next message
+	backlogSlots chan struct{} // semaphore that limits the unconsumed messages; nil: no limit
+	publish      *benchCounter
+	consume      *benchCounter
+	expected     int64 // number of deliveries to wait for
 
 	// The comparison benchmark (make compare) replaces these functions, to put the same load on other protocols and
 	// servers.
@@ -52,7 +52,7 @@ type sender func(ctx context.Context, messages []api.Message) error
 func newLoad(config benchConfig, broker *client.Client) *load {
 	l := &load{
 		benchConfig: config, broker: broker, channel: benchPrefix + strings.ToLower(rand.Text()),
-		publish: newSide("publish", "publish to response"), consume: newSide("consume", "publish to delivery"),
+		publish: newBenchCounter("publish", "publish to response"), consume: newBenchCounter("consume", "publish to delivery"),
 	}
 	switch {
 	case config.work == benchConsume && config.push:
@@ -68,7 +68,7 @@ func newLoad(config benchConfig, broker *client.Client) *load {
 		l.consumer = l.takePushed
 	}
 	if config.work == benchBoth || config.work == benchLatency {
-		l.ahead = make(chan struct{}, max(benchAhead, 2*config.workers*config.batch))
+		l.backlogSlots = make(chan struct{}, max(benchAhead, 2*config.workers*config.batch))
 	}
 	return l
 }
@@ -119,7 +119,7 @@ func (l *load) drain(ctx context.Context) error {
 		ctx = limited
 	}
 	l.began = time.Now()
-	defer follow(ctx, "consume", l.progress(l.consume))()
+	defer pollProgress(ctx, "consume", l.progress(l.consume))()
 	stop := l.startConsumers(ctx)
 	l.await(ctx)
 	stop()
@@ -148,7 +148,7 @@ func (l *load) publishAll(ctx context.Context) {
 	}
 	defer cancel()
 	l.began = time.Now()
-	defer follow(until, "publish", l.progress(l.publish))()
+	defer pollProgress(until, "publish", l.progress(l.publish))()
 	var publishers sync.WaitGroup
 	for range l.workers {
 		publishers.Go(func() { l.publishSome(ctx, until) })
@@ -177,7 +177,7 @@ func (l *load) publishSome(ctx, until context.Context) {
 		messages := make([]api.Message, n)
 		payload := benchPayload(due, l.size)
 		for i := range messages {
-			if !l.bare {
+			if !l.payloadOnly {
 				messages[i] = everydayMessage()
 			}
 			messages[i].Payload = payload
@@ -220,16 +220,16 @@ func messageAge(c api.Content) time.Duration {
 // consumed for a long time.
 func (l *load) reserve(ctx context.Context, n int) bool {
 	for range n {
-		if l.ahead == nil {
+		if l.backlogSlots == nil {
 			break
 		}
 		select {
-		case l.ahead <- struct{}{}:
+		case l.backlogSlots <- struct{}{}:
 			continue
 		default:
 		}
 		select {
-		case l.ahead <- struct{}{}:
+		case l.backlogSlots <- struct{}{}:
 		case <-time.After(benchIdle):
 			return false
 		case <-ctx.Done():
@@ -244,7 +244,7 @@ func (l *load) reserve(ctx context.Context, n int) bool {
 func (l *load) release(n int) {
 	for range n {
 		select {
-		case <-l.ahead:
+		case <-l.backlogSlots:
 		default:
 		}
 	}
@@ -372,7 +372,7 @@ func wait(ctx context.Context, long time.Duration) bool {
 }
 
 // progress returns the progress bar's callback for the publishers or the consumers.
-func (l *load) progress(s *side) func(context.Context) (done, total int64, err error) {
+func (l *load) progress(s *benchCounter) func(context.Context) (done, total int64, err error) {
 	return func(context.Context) (done, total int64, err error) {
 		if l.count > 0 {
 			return s.count(), int64(l.count), nil

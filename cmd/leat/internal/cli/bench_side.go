@@ -27,7 +27,7 @@ func (l *load) figures() []benchFigure {
 
 // failure returns an error if any request has failed.
 func (l *load) failure() error {
-	for _, s := range []*side{l.publish, l.consume} {
+	for _, s := range []*benchCounter{l.publish, l.consume} {
 		if s.errors > 0 {
 			return fmt.Errorf("%s: %d errors, the first one: %w", s.name, s.errors, s.first)
 		}
@@ -35,26 +35,26 @@ func (l *load) failure() error {
 	return nil
 }
 
-// side counts the work of all publishers, or of all consumers.
-type side struct {
+// benchCounter counts the work of all publishers, or of all consumers.
+type benchCounter struct {
 	name, from string
 
-	mu       sync.Mutex
-	messages int64
-	last     time.Time          // time of the last message
-	took     *ddsketch.DDSketch // latencies in microseconds
-	errors   int
-	first    error
-	failing  time.Time // time of the first error since the last success; zero if the last request succeeded
+	mu        sync.Mutex
+	messages  int64
+	last      time.Time          // time of the last message
+	latencies *ddsketch.DDSketch // latencies in microseconds
+	errors    int
+	first     error
+	failing   time.Time // time of the first error since the last success; zero if the last request succeeded
 }
 
-func newSide(name, from string) *side {
+func newBenchCounter(name, from string) *benchCounter {
 	took, _ := ddsketch.NewDefaultDDSketch(0.001) // fails only for a relative accuracy outside (0, 1)
-	return &side{name: name, from: from, took: took}
+	return &benchCounter{name: name, from: from, latencies: took}
 }
 
 // done counts the messages of a successful request or delivery.
-func (s *side) done(messages int, took ...time.Duration) {
+func (s *benchCounter) done(messages int, took ...time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.failing = time.Time{}
@@ -64,14 +64,14 @@ func (s *side) done(messages int, took ...time.Duration) {
 	s.messages += int64(messages)
 	s.last = time.Now()
 	for _, t := range took {
-		_ = s.took.Add(float64(max(t.Microseconds(), 1))) // the value is always in range
+		_ = s.latencies.Add(float64(max(t.Microseconds(), 1))) // the value is always in range
 	}
 }
 
 // fail counts an error. It returns true if the worker has to end: because ctx has ended,
 // the broker refuses the request, or no request has succeeded for a long time. Otherwise it
 // waits a moment.
-func (s *side) fail(ctx context.Context, err error) (end bool) {
+func (s *benchCounter) fail(ctx context.Context, err error) (end bool) {
 	if err == nil || ctx.Err() != nil {
 		return true
 	}
@@ -88,13 +88,13 @@ func (s *side) fail(ctx context.Context, err error) (end bool) {
 	return long || refused && p.Status < http.StatusInternalServerError || !wait(ctx, benchPause)
 }
 
-func (s *side) count() int64 {
+func (s *benchCounter) count() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.messages
 }
 
-func (s *side) figure(began time.Time, size int) benchFigure {
+func (s *benchCounter) figure(began time.Time, size int) benchFigure {
 	f := benchFigure{Side: s.name, Messages: s.messages, LatencyFrom: s.from, Errors: s.errors}
 	if s.messages > 0 {
 		took := s.last.Sub(began)
@@ -103,7 +103,7 @@ func (s *side) figure(began time.Time, size int) benchFigure {
 		f.MegabytesPerSecond = f.PerSecond * float64(size) / 1e6
 	}
 	at := func(percent float64) api.Seconds {
-		micros, err := s.took.GetValueAtQuantile(percent / 100)
+		micros, err := s.latencies.GetValueAtQuantile(percent / 100)
 		if err != nil {
 			return 0 // nothing was measured
 		}
@@ -111,7 +111,7 @@ func (s *side) figure(began time.Time, size int) benchFigure {
 	}
 	span := func(percent float64) api.Duration { return api.Duration(at(percent).Duration()) }
 	f.Latency = api.Latencies{
-		Count: int64(s.took.GetCount()), P50: at(50), P90: at(90), P99: at(99), Max: at(100),
+		Count: int64(s.latencies.GetCount()), P50: at(50), P90: at(90), P99: at(99), Max: at(100),
 		P50Duration: span(50), P90Duration: span(90), P99Duration: span(99), MaxDuration: span(100),
 	}
 	return f

@@ -43,9 +43,9 @@ type signedPart struct {
 }
 
 // verifyChain verifies the log's hash chain page by page.
-func verifyChain(ctx context.Context, k keeper, p printer, expect string, limit int, signed *signedPart) error {
+func verifyChain(ctx context.Context, k viewMaintainer, p printer, expect string, limit int, signed *signedPart) error {
 	var at, end atomic.Int64
-	done := follow(ctx, "verifying", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
+	done := pollProgress(ctx, "verifying", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
 	began := time.Now()
 	result := chainResult{Faults: []api.ChainFault{}, Signed: signed}
 	met := false
@@ -126,6 +126,6 @@ func chainTable(t *table, r chainResult) {
 		t.row("FAULT", "POSITIONS", "SEAL", "DETAIL")
 	}
 	for _, f := range r.Faults {
-		t.row(f.Kind, fmt.Sprintf("%d-%d", f.From, f.To), f.Seal, plain(f.Detail))
+		t.row(f.Kind, fmt.Sprintf("%d-%d", f.From, f.To), f.Seal, terminalSafe(f.Detail))
 	}
 }

@@ -34,7 +34,7 @@ func channelListCommand(c *cli) *cobra.Command {
 	flags.IntVarP(&filter.Limit, "limit", "n", 0, "show at most this many, 1 to 1000 (default all, or 100 with another of these flags)")
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		past.lookAt(c)
+		past.apply(c)
 		list, err := c.broker.ChannelPage(c.ctx(), filter)
 		if err != nil {
 			return err
@@ -43,17 +43,17 @@ func channelListCommand(c *cli) *cobra.Command {
 			t.list("channels", "CHANNEL", "KIND", "READY", "DELAYED", "IN FLIGHT", "DEAD", "CIRCUITS", "OLDEST", "FULL")
 			for _, channel := range list.Channels {
 				if s := channel.Stream; s != nil {
-					t.row(channel.Name, kindOf(channel), s.Messages, none, none, none, none, none, none)
+					t.row(channel.Name, kindOf(channel), s.Messages, emptyCell, emptyCell, emptyCell, emptyCell, emptyCell, emptyCell)
 					continue
 				}
 				if channel.Counts == nil {
-					t.row(channel.Name, kindOf(channel), none, none, none, none, none, none, none)
+					t.row(channel.Name, kindOf(channel), emptyCell, emptyCell, emptyCell, emptyCell, emptyCell, emptyCell, emptyCell)
 					continue
 				}
 				n := channel.Counts
-				t.row(channel.Name, kindOf(channel), n.Ready, delayedText(n), n.InFlight, n.Dead, openCircuits(channel), age(n.OldestReadySeconds), full(*n))
+				t.row(channel.Name, kindOf(channel), n.Ready, delayedText(n), n.InFlight, n.Dead, openCircuits(channel), formatAge(n.OldestReadySeconds), limitUsageText(*n))
 			}
-			more(t, list.NextCursor)
+			addNextPageHint(t, list.NextCursor)
 		})
 	})
 	return cmd
@@ -66,7 +66,7 @@ func channelShowCommand(c *cli) *cobra.Command {
 	}
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		past.lookAt(c)
+		past.apply(c)
 		channel, err := c.broker.Channel(c.ctx(), c.args[0])
 		if err != nil {
 			return err
@@ -126,7 +126,7 @@ func channelAlterCommand(c *cli) *cobra.Command {
 // warn prints a warning about a channel or a point, if there is one.
 func (c *call) warn(name, warning string) {
 	if warning != "" {
-		fmt.Fprintf(c.cmd.ErrOrStderr(), "warning: %s: %s\n", plain(name), warning)
+		fmt.Fprintf(c.cmd.ErrOrStderr(), "warning: %s: %s\n", terminalSafe(name), warning)
 	}
 }
 
@@ -140,7 +140,7 @@ func channelDeleteCommand(c *cli) *cobra.Command {
 		if err := c.broker.DeleteChannel(c.ctx(), c.args[0], *force); err != nil {
 			return err
 		}
-		return c.say(struct{}{}, "%s is deleted", plain(c.args[0]))
+		return c.say(struct{}{}, "%s is deleted", terminalSafe(c.args[0]))
 	})
 	return cmd
 }
@@ -155,7 +155,7 @@ func channelTable(t *table, c api.Channel) {
 		t.row("type", c.Type)
 	}
 	if reason := pausedFor(c); reason != "" {
-		t.row("paused", plain(reason))
+		t.row("paused", terminalSafe(reason))
 	}
 	t.row("declared at", c.DeclaredAt)
 	t.row("epoch", c.Epoch)
@@ -165,12 +165,12 @@ func channelTable(t *table, c api.Channel) {
 		t.row("delayed", delayedText(&n))
 		t.row("in flight", n.InFlight)
 		t.row("dead", n.Dead)
-		if shown := openCircuits(c); shown != none {
+		if shown := openCircuits(c); shown != emptyCell {
 			t.row("open circuits", shown)
 		}
-		t.row("oldest ready", age(n.OldestReadySeconds))
-		t.row("oldest in flight", age(n.OldestInFlightSeconds))
-		t.row("full", full(n))
+		t.row("oldest ready", formatAge(n.OldestReadySeconds))
+		t.row("oldest in flight", formatAge(n.OldestInFlightSeconds))
+		t.row("full", limitUsageText(n))
 		if n.Consumers != nil {
 			t.row("consumers", *n.Consumers)
 		}
@@ -188,10 +188,10 @@ func channelTable(t *table, c api.Channel) {
 	}
 }
 
-// full shows which part of its limit a queue uses.
-func full(n api.Counts) string {
+// limitUsageText shows which part of its limit a queue uses.
+func limitUsageText(n api.Counts) string {
 	if n.Full == nil {
-		return none
+		return emptyCell
 	}
 	return strconv.FormatFloat(100**n.Full, 'f', 0, 64) + " %"
 }
@@ -206,7 +206,7 @@ func countsOf(c api.Channel) api.Counts {
 // openCircuits shows the number of open circuits, for a channel that can have circuits.
 func openCircuits(c api.Channel) string {
 	if c.Policy == nil || c.Policy.QueuePolicy == nil || c.Policy.Circuit == nil {
-		return none
+		return emptyCell
 	}
 	return strconv.FormatInt(countsOf(c).OpenCircuits, 10)
 }
@@ -242,10 +242,10 @@ func orElse[T comparable](value T, text string) any {
 	return value
 }
 
-// age shows a measured time in milliseconds or larger units.
-func age(s api.Seconds) string {
+// formatAge shows a measured time in milliseconds or larger units.
+func formatAge(s api.Seconds) string {
 	if s == 0 {
-		return none
+		return emptyCell
 	}
 	return s.Duration().Round(time.Millisecond).String()
 }

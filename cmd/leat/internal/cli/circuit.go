@@ -32,11 +32,11 @@ func circuitListCommand(c *cli) *cobra.Command {
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		past.lookAt(c)
+		past.apply(c)
 		if filter.Limit < 1 || filter.Limit > 1000 {
 			return wrongUsage(cmd, "--limit must be from 1 to 1000")
 		}
-		filter.RoutingKey = given(cmd, "key", key)
+		filter.RoutingKey = flagIfSet(cmd, "key", key)
 		page, err := c.broker.Circuits(c.ctx(), filter)
 		if err != nil {
 			return err
@@ -44,17 +44,17 @@ func circuitListCommand(c *cli) *cobra.Command {
 		return c.show(page, func(t *table) {
 			t.list("open circuits", "QUEUE", "KEY", "STATE", "MESSAGE", "REASON", "DEAD LETTERS", "SINCE", "NEXT TRY")
 			for _, k := range page.Circuits {
-				message := none
+				message := emptyCell
 				if k.MessageID != 0 {
 					message = k.MessageID.String()
 				}
-				dead := none
+				dead := emptyCell
 				if k.DeadLetters != nil {
 					dead = strconv.FormatInt(*k.DeadLetters, 10)
 				}
-				t.row(k.Channel, plain(k.RoutingKey), k.State, message, orNone(k.Reason), dead, k.OpenedAt, k.ProbeAt)
+				t.row(k.Channel, terminalSafe(k.RoutingKey), k.State, message, orNone(k.Reason), dead, k.OpenedAt, k.ProbeAt)
 			}
-			more(t, page.NextCursor)
+			addNextPageHint(t, page.NextCursor)
 		})
 	})
 	return cmd
@@ -96,7 +96,7 @@ func circuitCloseCommand(c *cli) *cobra.Command {
 		}
 		if result.Remaining > 0 {
 			text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+
-				"  %s", result.Remaining, suggest("leat dead-letters recover", c.args[0], "--key", c.args[1]))
+				"  %s", result.Remaining, shellCommand("leat dead-letters recover", c.args[0], "--key", c.args[1]))
 		}
 		return c.say(result, "%s", text)
 	})

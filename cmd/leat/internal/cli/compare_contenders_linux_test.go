@@ -67,7 +67,7 @@ func stamped(send sender) sender {
 // queue: a topic exchange, a limit, a TTL, and in a standard queue priorities and a delay.
 func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove func()) {
 	ctx, queue := a.b.Context(), l.channel
-	l.broker, l.bare = on.http, way == "bare"
+	l.broker, l.payloadOnly = on.http, way == "bare"
 	channel := api.ChannelSpec{}
 	if l.work == benchStream {
 		channel.Kind = commands.Stream
@@ -226,7 +226,7 @@ func (a *arena) overSQL(l *load, on *contestant) (remove func()) {
 	}
 	require.NoError(a.b, exec(a.b.Context(), `create table %s (
 		id bigint generated always as identity primary key, leased_until timestamptz not null default '-infinity', payload bytea not null)`))
-	l.bare = true
+	l.payloadOnly = true
 	l.send = func(ctx context.Context, messages []api.Message) error {
 		payloads := make([][]byte, len(messages))
 		for i, m := range messages {

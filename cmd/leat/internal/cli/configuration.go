@@ -96,7 +96,7 @@ func (c *call) configure(send func(context.Context, []byte, client.Configuration
 		}
 	}
 	if sintropy.Is(file) {
-		return api.Plan{}, wrongUsage(c.cmd, "this is a file of Sintropy Engine; convert it with: %s", suggest("leat config import", c.args[0]))
+		return api.Plan{}, wrongUsage(c.cmd, "this is a file of Sintropy Engine; convert it with: %s", shellCommand("leat config import", c.args[0]))
 	}
 	plan, err := send(c.ctx(), file, options)
 	if err != nil {
@@ -108,13 +108,13 @@ func (c *call) configure(send func(context.Context, []byte, client.Configuration
 	return plan, c.show(plan, func(t *table) {
 		for i := range plan.Changes {
 			change := &plan.Changes[i]
-			t.row(change.Action, change.Kind, plain(change.Name), changeText(change))
+			t.row(change.Action, change.Kind, terminalSafe(change.Name), changeText(change))
 		}
 		if len(plan.Changes) == 0 {
 			t.row("nothing to change")
 		}
 		for _, name := range plan.UnmanagedLinks {
-			t.row(api.ActionKeep, "link", plain(name), "added by hand; list it in the file, or remove it with leat link delete")
+			t.row(api.ActionKeep, "link", terminalSafe(name), "added by hand; list it in the file, or remove it with leat link delete")
 		}
 	})
 }
@@ -124,7 +124,7 @@ func changeText(c *api.Change) string {
 	case c.Refused != nil:
 		texts := make([]string, len(c.Refused))
 		for i, r := range c.Refused {
-			texts[i] = plain(r.Detail)
+			texts[i] = terminalSafe(r.Detail)
 			if setting := strings.TrimPrefix(r.Field, c.Kind+"s."+c.Name+"."); unicode.IsLower(rune(r.Detail[0])) && setting != r.Field {
 				texts[i] = setting + " " + texts[i]
 			}
@@ -149,7 +149,7 @@ func changeText(c *api.Change) string {
 
 func valueText(value json.RawMessage) string {
 	if len(value) == 0 {
-		return none
+		return emptyCell
 	}
 	return beginning(string(value))
 }
@@ -158,7 +158,7 @@ func configExportCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "export", Short: "Export the current or a past configuration"}
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		past.lookAt(c)
+		past.apply(c)
 		all, err := c.broker.Configuration(c.ctx())
 		if err != nil {
 			return err
@@ -184,7 +184,7 @@ func configHistoryCommand(c *cli) *cobra.Command {
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		past.lookAt(c)
+		past.apply(c)
 		if len(c.args) > 0 {
 			filter.Channel = c.args[0]
 		}
@@ -195,10 +195,10 @@ func configHistoryCommand(c *cli) *cobra.Command {
 		return c.show(page, func(t *table) {
 			t.list("changes", "POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
 			for _, r := range page.Revisions {
-				settings := cmp.Or(changeText(&api.Change{Action: r.Action, Settings: r.Settings}), none)
-				t.row(r.Position, r.At, orNone(r.Actor), r.Action, r.Kind, plain(r.Name), settings)
+				settings := cmp.Or(changeText(&api.Change{Action: r.Action, Settings: r.Settings}), emptyCell)
+				t.row(r.Position, r.At, orNone(r.Actor), r.Action, r.Kind, terminalSafe(r.Name), settings)
 			}
-			more(t, page.NextCursor)
+			addNextPageHint(t, page.NextCursor)
 		})
 	})
 	return cmd

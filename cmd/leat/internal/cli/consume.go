@@ -107,9 +107,9 @@ func (f *consumeFlags) check(cmd *cobra.Command) error {
 type consumer struct {
 	*call
 	consumeFlags
-	enough context.CancelFunc
-	fifo   atomic.Bool
-	stuck  atomic.Bool // with --no-ack, held messages block their FIFO keys before --count is reached
+	stop  context.CancelFunc
+	fifo  atomic.Bool
+	stuck atomic.Bool // with --no-ack, held messages block their FIFO keys before --count is reached
 
 	recordsCauses atomic.Bool // the broker can record which message caused another
 
@@ -118,13 +118,13 @@ type consumer struct {
 }
 
 func consume(c *call, f consumeFlags) error {
-	n := &notes{to: c.cmd.ErrOrStderr()}
+	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	f.FailFast = true
 	f.OnLost = n.lost
 	f.Logger = slog.New(slog.DiscardHandler) // the handlers report their own failures
 	ctx, enough := context.WithCancel(c.ctx())
 	defer enough()
-	e := &consumer{call: c, consumeFlags: f, enough: enough}
+	e := &consumer{call: c, consumeFlags: f, stop: enough}
 	f.OnConsuming = func(frame api.ConsumingFrame) {
 		n.connected("at " + c.args[0])
 		e.fifo.Store(frame.Mode == "fifo")
@@ -133,7 +133,7 @@ func consume(c *call, f consumeFlags) error {
 	handle := e.print
 	switch {
 	case f.noAck:
-		handle = e.look
+		handle = e.printWithoutAck
 		f.Grace = time.Nanosecond // no shutdown grace period: --no-ack handlers have no work to finish
 	case f.command != "":
 		handle = e.execute
@@ -157,7 +157,7 @@ func consume(c *call, f consumeFlags) error {
 		return err
 	})
 	if e.stuck.Load() {
-		return fmt.Errorf("a FIFO queue delivers the next message of a key only after an ack; to see all messages, run: %s", suggest("leat peek", c.args[0]))
+		return fmt.Errorf("a FIFO queue delivers the next message of a key only after an ack; to see all messages, run: %s", shellCommand("leat peek", c.args[0]))
 	}
 	if failed != nil {
 		err = failed
@@ -178,7 +178,7 @@ func (e *consumer) finish() {
 	defer e.mu.Unlock()
 	e.ended++
 	if e.ended == e.count {
-		e.enough()
+		e.stop()
 	}
 }
 
@@ -212,9 +212,9 @@ func (p printer) deliveryLine(d api.Delivery) ([]byte, error) {
 	return append(text, '\n'), err
 }
 
-// look is the handler for --no-ack. It prints a message and keeps it leased until the command exits, so that it is not
+// printWithoutAck is the handler for --no-ack. It prints a message and keeps it leased until the command exits, so that it is not
 // redelivered immediately.
-func (e *consumer) look(ctx context.Context, d api.Delivery) error {
+func (e *consumer) printWithoutAck(ctx context.Context, d api.Delivery) error {
 	if err := e.print(ctx, d); err != nil {
 		return err
 	}
@@ -239,7 +239,7 @@ func (e *consumer) awaitNext(ctx context.Context) {
 	}
 	if before := begun(); supervise.Sleep(ctx, fifoTimeout) && begun() == before && before < e.count {
 		e.stuck.Store(true)
-		e.enough()
+		e.stop()
 	}
 }
 

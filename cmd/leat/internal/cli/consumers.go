@@ -30,7 +30,7 @@ func consumersCommand(c *cli) *cobra.Command {
 func consumerRows(t *table, list api.ConsumerList) {
 	t.list("consumers", "CHANNEL", "CONSUMER", "CONNECTIONS", "LAST SEEN", "IN FLIGHT", "SINCE", "OLDEST", "DELIVERED", "ACKED", "FAILED", "RELEASED")
 	for _, a := range list.Consumers {
-		oldest := none
+		oldest := emptyCell
 		if a.OldestMessageID != 0 {
 			oldest = a.OldestMessageID.String()
 		}
@@ -42,7 +42,7 @@ func connectionRows(t *table, list api.ConsumerList) {
 	t.list("connections", "CHANNEL", "CONSUMER", "ADDRESS", "CONNECTED", "PREFETCH", "IN FLIGHT", "SINCE")
 	for _, a := range list.Consumers {
 		for _, k := range a.Connections {
-			var inFlight any = none
+			var inFlight any = emptyCell
 			if k.InFlight > 0 {
 				inFlight = k.InFlight
 			}

@@ -53,7 +53,7 @@ func (c *cli) applyContext() error {
 		return &exitError{exitUsage, err.Error()} // a usage error, because scripts would read exit code 4 as "queue is empty"
 	}
 	if c.isSet("url") && strings.TrimRight(c.url, "/") != strings.TrimRight(saved.URL, "/") {
-		fmt.Fprintf(c.log, "leat: the context %s is not used, because --url or LEAT_URL names another broker\n", plain(c.context))
+		fmt.Fprintf(c.log, "leat: the context %s is not used, because --url or LEAT_URL names another broker\n", terminalSafe(c.context))
 		c.context = ""
 		return nil
 	}
@@ -94,7 +94,7 @@ func (i *contextInfo) credentials() string {
 	case i.HasToken:
 		return "a token"
 	case i.TokenFile != "":
-		return "the token in " + plain(i.TokenFile)
+		return "the token in " + terminalSafe(i.TokenFile)
 	case i.ClientCert != "":
 		return "a certificate"
 	case passwordInURL.MatchString(i.URL):
@@ -120,7 +120,7 @@ func contextSaveCommand(c *cli) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		name, token := args[0], ""
 		switch {
-		case plain(name) != name || strings.ContainsRune(name, ' '):
+		case terminalSafe(name) != name || strings.ContainsRune(name, ' '):
 			return wrongUsage(cmd, "the name of a context is one word, such as prod")
 		case *askToken && flags.Changed("token-file"):
 			return wrongUsage(cmd, "give --token-stdin or --token-file, not both")
@@ -149,7 +149,7 @@ func contextSaveCommand(c *cli) *cobra.Command {
 		}
 		next := "it is the current context"
 		if !info.Current {
-			next = "use it with --context, or run " + suggest("leat context use", name)
+			next = "use it with --context, or run " + shellCommand("leat context use", name)
 		}
 		return c.printer(cmd).say(info, "context %s is saved: %s with %s; %s", name, info.URL, info.credentials(), next)
 	}
@@ -210,7 +210,7 @@ func contextUseCommand(c *cli) *cobra.Command {
 					cmd.PrintErrf("leat: %s takes precedence over the current context until you unset it\n", name)
 				}
 			}
-			return c.printer(cmd).say(info, "the current context is %s: %s", plain(info.Name), info.URL)
+			return c.printer(cmd).say(info, "the current context is %s: %s", terminalSafe(info.Name), info.URL)
 		},
 	}
 }
@@ -244,7 +244,7 @@ func contextListCommand(c *cli) *cobra.Command {
 			return c.printer(cmd).show(all, func(t *table) {
 				t.list("contexts", "CONTEXT", "CURRENT", "URL", "CREDENTIALS")
 				for _, info := range all.Contexts {
-					t.row(plain(info.Name), yes(info.Current), info.URL, info.credentials())
+					t.row(terminalSafe(info.Name), yes(info.Current), info.URL, info.credentials())
 				}
 			})
 		},
@@ -269,7 +269,7 @@ func contextShowCommand(c *cli) *cobra.Command {
 			}
 			info := f.info(name)
 			return c.printer(cmd).show(info, func(t *table) {
-				t.row("context", plain(name))
+				t.row("context", terminalSafe(name))
 				t.row("current", yes(info.Current))
 				t.row("URL", info.URL)
 				t.row("client", orNone(info.Client))
@@ -298,7 +298,7 @@ func contextDeleteCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printer(cmd).say(struct{}{}, text, plain(args[0]))
+			return c.printer(cmd).say(struct{}{}, text, terminalSafe(args[0]))
 		},
 	}
 }

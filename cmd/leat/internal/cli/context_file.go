@@ -61,7 +61,7 @@ func readContexts(path string) (contextFile, error) {
 		return f, nil
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return f, fmt.Errorf("other users have access to the credentials in %s: run %s", path, suggest("chmod 600", path))
+		return f, fmt.Errorf("other users have access to the credentials in %s: run %s", path, shellCommand("chmod 600", path))
 	}
 	if err := json.Unmarshal(data, &f); err != nil {
 		// Leave out the JSON parser's error, because it may quote part of a token.

@@ -24,7 +24,7 @@ func deadLettersCommand(c *cli) *cobra.Command {
 // deadFlags are the filters on dead letters.
 type deadFlags struct {
 	reason, detail, class string
-	before, after         moment
+	before, after         timeFlag
 }
 
 func (f *deadFlags) add(cmd *cobra.Command) {
@@ -40,7 +40,7 @@ func (f *deadFlags) add(cmd *cobra.Command) {
 func (f *deadFlags) read(cmd *cobra.Command, filter client.MessagesFilter) client.DeadLettersFilter {
 	filter.Reason = f.reason
 	return client.DeadLettersFilter{
-		MessagesFilter: filter, Detail: given(cmd, "detail", &f.detail), ErrorClass: given(cmd, "error-class", &f.class),
+		MessagesFilter: filter, Detail: flagIfSet(cmd, "detail", &f.detail), ErrorClass: flagIfSet(cmd, "error-class", &f.class),
 		DiedAfter: f.after.Time, DiedBefore: f.before.Time,
 	}
 }
@@ -65,7 +65,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 			return wrongUsage(cmd, "--limit must be from 1 to 1000")
 		}
 		filter := client.DeadLetterGroupsFilter{ByKey: *byKey, ByClass: *byClass}
-		filter.DeadLettersFilter = dead.read(cmd, client.MessagesFilter{RoutingKey: given(cmd, "key", key), Limit: *limit})
+		filter.DeadLettersFilter = dead.read(cmd, client.MessagesFilter{RoutingKey: flagIfSet(cmd, "key", key), Limit: *limit})
 		if len(c.args) > 0 {
 			filter.Queue = c.args[0]
 		}
@@ -76,9 +76,9 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 		return c.show(found, func(t *table) {
 			t.list("dead letters", "QUEUE", "MESSAGES", "KEY", "LAST DIED AT", "LAST MESSAGE", "REASON")
 			for _, g := range found.Groups {
-				key := none
+				key := emptyCell
 				if g.RoutingKey != nil {
-					key = plain(*g.RoutingKey)
+					key = terminalSafe(*g.RoutingKey)
 				}
 				t.row(g.Channel, g.Messages, key, g.LastAt, g.LastMessageID, briefReason(g.Reason, g.Detail, g.ErrorClass))
 			}
@@ -100,7 +100,7 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 	dead.add(cmd)
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		past.lookAt(c)
+		past.apply(c)
 		filter, err := page.read(cmd)
 		if err != nil {
 			return err
@@ -112,9 +112,9 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 		return c.show(found, func(t *table) {
 			t.list("dead letters", "MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
 			for _, m := range found.DeadLetters {
-				t.row(m.MessageID, plain(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), preview(m.Content))
+				t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), preview(m.Content))
 			}
-			more(t, found.NextCursor)
+			addNextPageHint(t, found.NextCursor)
 		})
 	})
 	return cmd
@@ -185,8 +185,8 @@ func (f *choiceFlags) read(cmd *cobra.Command) (ids []eventstore.MessageID, filt
 	}
 	if filtered {
 		filter = &api.DeadLettersFilter{
-			RoutingKey: given(cmd, "key", &f.key), Reason: given(cmd, "reason", &f.reason), Detail: given(cmd, "detail", &f.detail),
-			ErrorClass: given(cmd, "error-class", &f.class), DiedAfter: orNil(f.after.Time), DiedBefore: orNil(f.before.Time), WithoutKey: f.withoutKey,
+			RoutingKey: flagIfSet(cmd, "key", &f.key), Reason: flagIfSet(cmd, "reason", &f.reason), Detail: flagIfSet(cmd, "detail", &f.detail),
+			ErrorClass: flagIfSet(cmd, "error-class", &f.class), DiedAfter: orNil(f.after.Time), DiedBefore: orNil(f.before.Time), WithoutKey: f.withoutKey,
 		}
 	}
 	return f.ids, filter, nil
@@ -228,14 +228,14 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		progress, done := count("recover", progressbar.OptionShowIts())
 		shown := int64(0)
 		result, err := c.broker.Recover(c.ctx(), c.args[0],
-			api.RecoverRequest{IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: given(cmd, "to", to)},
+			api.RecoverRequest{IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to)},
 			func(r api.RecoverResult) {
 				progress(int(r.Recovered - shown))
 				shown = r.Recovered
 			})
 		done()
 		if err != nil {
-			return soFar(err, shown, "recovered")
+			return withProcessedCount(err, shown, "recovered")
 		}
 		err = c.show(result, func(t *table) {
 			text := fmt.Sprintf("%d recovered", result.Recovered)
@@ -250,7 +250,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			}
 			t.row(text)
 			if result.CircuitOpen > 0 {
-				t.row(circuitAdvice(c.args[0], given(cmd, "key", &choice.key), *to == ""))
+				t.row(circuitAdvice(c.args[0], flagIfSet(cmd, "key", &choice.key), *to == ""))
 			}
 			failedMessages(t, result.Failed)
 		})
@@ -303,7 +303,7 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 			})
 		done()
 		if err != nil {
-			return soFar(err, shown, "removed")
+			return withProcessedCount(err, shown, "removed")
 		}
 		err = c.show(result, func(t *table) {
 			text := fmt.Sprintf("%d removed", result.Purged)
@@ -318,8 +318,8 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// soFar wraps err with the number of messages that were processed before the failure, if any.
-func soFar(err error, n int64, verb string) error {
+// withProcessedCount wraps err with the number of messages that were processed before the failure, if any.
+func withProcessedCount(err error, n int64, verb string) error {
 	if n == 0 {
 		return err
 	}

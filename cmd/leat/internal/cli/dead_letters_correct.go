@@ -41,7 +41,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return &usageError{cmd, err}
 		}
-		req := api.CorrectRequest{ContentType: f.contentType, RoutingKey: given(cmd, "key", &f.key), To: given(cmd, "to", to), TTL: api.Duration(f.ttl)}
+		req := api.CorrectRequest{ContentType: f.contentType, RoutingKey: flagIfSet(cmd, "key", &f.key), To: flagIfSet(cmd, "to", to), TTL: api.Duration(f.ttl)}
 		if req.Headers, err = f.headersJSON(); err != nil {
 			return &usageError{cmd, err}
 		}

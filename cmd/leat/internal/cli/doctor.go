@@ -50,7 +50,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  replica      a read replica without hot_standby_feedback\n" +
 			"  tasks        background tasks that fail",
 	}
-	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
+	c.onViews(cmd, func(ctx context.Context, k viewMaintainer, p printer) error {
 		found, err := k.Examine(ctx)
 		if _, down := unreachableError(err); down {
 			_, _ = fmt.Fprintln(cmd.ErrOrStderr(), "leat: --database-url examines a database without a broker")
@@ -91,10 +91,10 @@ func examined(c api.Check) string {
 		text = "notice"
 	}
 	if c.Detail != "" {
-		text += ": " + plain(c.Detail)
+		text += ": " + terminalSafe(c.Detail)
 	}
 	if c.Mend != "" {
-		text += ". Fix: " + plain(c.Mend)
+		text += ". Fix: " + terminalSafe(c.Mend)
 	}
 	return text
 }

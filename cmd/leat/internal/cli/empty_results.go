@@ -31,12 +31,12 @@ func (c *call) whyNoMessage(byKey bool) error {
 	var why string
 	switch n := countsOf(channel); {
 	case pausedFor(channel) != "":
-		why = fmt.Sprintf("the queue is paused (%s); run %s", plain(pausedFor(channel)), suggest("leat resume", channel.Name))
+		why = fmt.Sprintf("the queue is paused (%s); run %s", terminalSafe(pausedFor(channel)), shellCommand("leat resume", channel.Name))
 	case n.Ready > 0 && byKey:
-		why = "no message with this key can be delivered now; see " + suggest("leat peek", channel.Name)
+		why = "no message with this key can be delivered now; see " + shellCommand("leat peek", channel.Name)
 	case n.Ready > 0:
 		why = fmt.Sprintf("%d are ready, but wait for an earlier message of their key, a limit of the queue, or another consumer; see %s",
-			n.Ready, suggest("leat peek", channel.Name))
+			n.Ready, shellCommand("leat peek", channel.Name))
 	case n.Delayed+n.InFlight+n.Dead > 0:
 		why = "none is ready; " + notReady(channel)
 	default:
@@ -56,7 +56,7 @@ func notReady(channel api.Channel) string {
 		parts = append(parts, fmt.Sprintf("%d in flight", n.InFlight))
 	}
 	if n.Dead > 0 {
-		parts = append(parts, fmt.Sprintf("%d dead (see %s)", n.Dead, suggest("leat dead-letters list", channel.Name)))
+		parts = append(parts, fmt.Sprintf("%d dead (see %s)", n.Dead, shellCommand("leat dead-letters list", channel.Name)))
 	}
 	return "the queue has " + strings.Join(parts, ", ")
 }
@@ -75,7 +75,7 @@ func (c *call) whyNoDeadLetter() string {
 	if channel, ok := c.lookAtChannel(); ok && countsOf(channel).Dead == 0 {
 		return "the queue has no dead letters"
 	}
-	return "no dead letter matches; see " + suggest("leat dead-letters count", c.args[0])
+	return "no dead letter matches; see " + shellCommand("leat dead-letters count", c.args[0])
 }
 
 // staysOnlyInQueue reports whether a published message was neither copied nor stored in a stream, so that it is

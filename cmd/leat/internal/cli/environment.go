@@ -63,7 +63,7 @@ func unknownVariables(root *cobra.Command, environment []string) (unknown []stri
 		if !strings.HasPrefix(name, variablePrefix) || strings.HasPrefix(name, commands.MirrorVariable) || slices.Contains(known, name) {
 			continue
 		}
-		near := slices.MinFunc(known, func(a, b string) int { return cmp.Compare(distance(name, a), distance(name, b)) })
+		near := slices.MinFunc(known, func(a, b string) int { return cmp.Compare(editDistance(name, a), editDistance(name, b)) })
 		unknown = append(unknown, fmt.Sprintf("%s (the nearest known name is %s)", name, near))
 	}
 	return unknown
@@ -90,8 +90,8 @@ func knownVariables(root *cobra.Command) []string {
 	return known
 }
 
-// distance is the number of letters to insert, delete or replace to get from a to b.
-func distance(a, b string) int {
+// editDistance is the number of letters to insert, delete or replace to get from a to b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
@@ -111,9 +111,9 @@ func distance(a, b string) int {
 	return row[len(b)]
 }
 
-// checked is a flag whose text is parsed when it is set. So an error names the flag, or the
+// parsedFlag is a flag whose text is parsed when it is set. So an error names the flag, or the
 // environment variable, that has the wrong value.
-type checked[T any] struct {
+type parsedFlag[T any] struct {
 	value *T
 	text  string
 	parse func(text string) (T, error)
@@ -121,8 +121,8 @@ type checked[T any] struct {
 
 // parsed returns a flag that converts its argument with parse and stores the result in *value. The text parameter is
 // the flag's default.
-func parsed[T any](value *T, text string, parse func(text string) (T, error)) *checked[T] {
-	c := &checked[T]{value: value, parse: parse}
+func parsed[T any](value *T, text string, parse func(text string) (T, error)) *parsedFlag[T] {
+	c := &parsedFlag[T]{value: value, parse: parse}
 	if err := c.Set(text); err != nil {
 		panic(err) // the default is always valid
 	}
@@ -130,10 +130,10 @@ func parsed[T any](value *T, text string, parse func(text string) (T, error)) *c
 }
 
 // String is the text of the value.
-func (c *checked[T]) String() string { return c.text }
+func (c *parsedFlag[T]) String() string { return c.text }
 
 // Set parses a text.
-func (c *checked[T]) Set(text string) error {
+func (c *parsedFlag[T]) Set(text string) error {
 	value, err := c.parse(text)
 	if err != nil {
 		return err
@@ -143,4 +143,4 @@ func (c *checked[T]) Set(text string) error {
 }
 
 // Type is the name of the value in --help.
-func (c *checked[T]) Type() string { return "string" }
+func (c *parsedFlag[T]) Type() string { return "string" }

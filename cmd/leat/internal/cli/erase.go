@@ -49,7 +49,7 @@ func eraseCommand(c *cli) *cobra.Command {
 	yes := flags.BoolP("yes", "y", false, "do not ask before erasing them")
 	selectors(cmd, "key", "headers", "channel", "archive")
 	cmd.RunE = c.remote(func(c *call) error {
-		request.RoutingKey = given(cmd, "key", key)
+		request.RoutingKey = flagIfSet(cmd, "key", key)
 		var err error
 		if request.Headers, err = headers.headersJSON(); err != nil {
 			return &usageError{cmd, err}
@@ -84,7 +84,7 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 			return err
 		}
 		defer a.Close()
-		a.Send, a.Waiting = c.eraseInLog, func() func() { return spin("waiting for the broker to erase in the archive") }
+		a.Send, a.Waiting = c.eraseInLog, func() func() { return showSpinner("waiting for the broker to erase in the archive") }
 		run = func(request api.EraseRequest) (api.Erasure, error) { return a.Run(c.ctx(), request) }
 	}
 	if ask {

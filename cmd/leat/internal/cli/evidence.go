@@ -62,7 +62,7 @@ func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trust, e
 	}
 	if t.keys != nil { // accept an unknown key, which may be retired, but not a bad signature of a trusted one
 		if _, err := t.keys.Open(holder.Checkpoint); err != nil && !errors.Is(err, evidence.ErrUnknownKey) {
-			return t, refuted(fmt.Errorf("%s: %w", checkpoint, err))
+			return t, verificationFailure(fmt.Errorf("%s: %w", checkpoint, err))
 		}
 	}
 	t.older = &older
@@ -76,15 +76,17 @@ func (t trust) since() int64 {
 	return t.older.Size
 }
 
-// refuted gives a failed verification its exit code.
-func refuted(err error) error { return &exitError{exitDifferent, plain(err.Error())} }
+// verificationFailure gives a failed verification its exit code.
+func verificationFailure(err error) error {
+	return &exitError{exitDifferent, terminalSafe(err.Error())}
+}
 
 // notAProof describes a proof's parse error without mentioning Go types.
 func notAProof(text []byte, err error) error {
 	if fault := jsonFault(text, err); !errors.Is(fault, err) {
 		err = fmt.Errorf("this is not a proof of leat trace --proof: %w", fault)
 	}
-	return refuted(err)
+	return verificationFailure(err)
 }
 
 // writeProof prints the proof of a message, or writes it to a file.
@@ -158,7 +160,7 @@ func verifyProof(cmd *cobra.Command, p printer, file string, t trust) error {
 	}
 	v, err := proof.Verify(t.keys, t.older)
 	if err != nil {
-		return refuted(fmt.Errorf("the proof is not valid: %w", err))
+		return verificationFailure(fmt.Errorf("the proof is not valid: %w", err))
 	}
 	return p.show(v, func(table *table) {
 		table.row(fmt.Sprintf("the proof of message %d is valid", v.MessageID))
@@ -175,7 +177,7 @@ func provenEvents(t *table, events []evidence.VerifiedEvent) {
 	t.row("POSITION", "TIME", "EVENT", "CHANNEL", "MESSAGES", "CLIENT", "DETAIL")
 	for i := range events {
 		e := &events[i]
-		t.row(e.Position, e.At, plain(e.Kind), orNone(e.Channel), provenMessages(e), orNone(e.Actor), provenDetail(e))
+		t.row(e.Position, e.At, terminalSafe(e.Kind), orNone(e.Channel), provenMessages(e), orNone(e.Actor), provenDetail(e))
 	}
 }
 
@@ -184,7 +186,7 @@ func provenMessages(e *evidence.VerifiedEvent) string {
 	case len(e.Ranges) > 0 || len(e.Messages) > 3:
 		return "a batch"
 	case len(e.Messages) == 0:
-		return none
+		return emptyCell
 	}
 	return strings.Trim(fmt.Sprint(e.Messages), "[]")
 }
@@ -201,7 +203,7 @@ func provenDetail(e *evidence.VerifiedEvent) string {
 		return fmt.Sprintf("%d bytes; -o json shows them", len(e.Bytes()))
 	}
 	if !strings.HasPrefix(e.Kind, "message.") {
-		return none
+		return emptyCell
 	}
 	return eventReason(e.Event)
 }
@@ -209,9 +211,9 @@ func provenDetail(e *evidence.VerifiedEvent) string {
 // rows adds table rows that say which signed checkpoints the verification relied on.
 func (t trust) rows(table *table, c *evidence.Checkpoint, erasures *int) {
 	if c != nil {
-		table.row(fmt.Sprintf("checkpoint: %s, %d events", plain(c.Origin), c.Size))
+		table.row(fmt.Sprintf("checkpoint: %s, %d events", terminalSafe(c.Origin), c.Size))
 		if c.Previous != "" {
-			table.row("restored from: " + plain(c.Previous))
+			table.row("restored from: " + terminalSafe(c.Previous))
 		}
 	}
 	if t.older != nil {
@@ -228,7 +230,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 	if err := archive.Reach(ctx, dir); err != nil {
 		return err
 	}
-	done := spin("verifying")
+	done := showSpinner("verifying")
 	v, err := archive.Verify(ctx, archive.VerifyConfig{Dir: dir, Keys: t.keys, Checkpoint: t.older})
 	done()
 	if err != nil {
@@ -239,7 +241,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 			err = fmt.Errorf("%w The %d events of the other files match their Merkle trees; the seals and erasures in between are unchecked. "+
 				"Put the file back, or run leat archive --repair if the log still has its events", err, v.Events)
 		}
-		return refuted(err)
+		return verificationFailure(err)
 	}
 	err = p.show(v, func(table *table) {
 		table.row(fmt.Sprintf("the archive matches its seals: %d events in %d files, complete from position %d to %d", v.Events, v.Files, v.From, v.To))
@@ -268,7 +270,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 }
 
 // verifyCheckpoint checks the last checkpoint of a log, and returns it with the position that it covers.
-func verifyCheckpoint(ctx context.Context, k keeper, t trust) (c evidence.Checkpoint, last api.LogCheckpoint, err error) {
+func verifyCheckpoint(ctx context.Context, k viewMaintainer, t trust) (c evidence.Checkpoint, last api.LogCheckpoint, err error) {
 	if last, err = k.Checkpoint(ctx, t.since()); err != nil {
 		return c, last, err
 	}
@@ -282,7 +284,7 @@ func verifyCheckpoint(ctx context.Context, k keeper, t trust) (c evidence.Checkp
 		err = c.Extends(*t.older, last.Consistency)
 	}
 	if err != nil {
-		return c, last, refuted(err)
+		return c, last, verificationFailure(err)
 	}
 	return c, last, nil
 }

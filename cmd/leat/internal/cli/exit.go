@@ -103,7 +103,7 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 	if dial, ok := unreachableError(err); ok {
 		fmt.Fprintf(w, "leat: no broker responds at %s (%v)\n", withoutPassword(c.url), dial.Err)
 		if c.context != "" {
-			fmt.Fprintf(w, "  that is the URL of the context %s; see leat context list\n", plain(c.context))
+			fmt.Fprintf(w, "  that is the URL of the context %s; see leat context list\n", terminalSafe(c.context))
 		}
 		fmt.Fprintln(w, "  start one with: leat serve; or name another with --url or LEAT_URL")
 		return

@@ -27,8 +27,8 @@ func findCommand(c *cli) *cobra.Command {
 	}
 	request := api.FindRequest{}
 	var (
-		headers, payload texts
-		since, until     moment
+		headers, payload keyValueFlag
+		since, until     timeFlag
 		from, to         int64
 	)
 	flags := cmd.Flags()
@@ -50,8 +50,8 @@ func findCommand(c *cli) *cobra.Command {
 		if len(c.args) > 0 {
 			request.Channels = c.args[0]
 		}
-		request.RoutingKey, request.Headers, request.Payload = given(cmd, "key", key), headers, payload
-		request.Since, request.Until = given(cmd, "since", &since.Time), given(cmd, "until", &until.Time)
+		request.RoutingKey, request.Headers, request.Payload = flagIfSet(cmd, "key", key), headers, payload
+		request.Since, request.Until = flagIfSet(cmd, "since", &since.Time), flagIfSet(cmd, "until", &until.Time)
 		request.From, request.To = eventstore.Position(from), eventstore.Position(to)
 		return c.find(request)
 	})
@@ -60,7 +60,7 @@ func findCommand(c *cli) *cobra.Command {
 
 // find shows each message as soon as it is found, because a search may take long.
 func (c *call) find(request api.FindRequest) error {
-	show, hide := share("searching")
+	show, hide := showProgressBar("searching")
 	var failed error // error from writing the output
 	found, err := c.broker.Find(c.ctx(), request, func(f api.Found) {
 		hide()
@@ -91,7 +91,7 @@ func (c *call) find(request api.FindRequest) error {
 func foundText(m api.StoredMessage) string {
 	text := fmt.Sprintf("%d  %s  %s", m.MessageID, cellText(m.PublishedAt), m.Channel)
 	if m.RoutingKey != "" {
-		text += ", key " + plain(m.RoutingKey)
+		text += ", key " + terminalSafe(m.RoutingKey)
 	}
 	text += "  " + stateText(m.State, m.Cancelled)
 	switch {
@@ -103,7 +103,7 @@ func foundText(m api.StoredMessage) string {
 		text += " until " + cellText(m.DueAt)
 	}
 	if m.Excerpt != "" {
-		text += "  " + plain(m.Excerpt)
+		text += "  " + terminalSafe(m.Excerpt)
 	}
 	return text + "\n"
 }

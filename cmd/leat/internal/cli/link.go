@@ -36,8 +36,8 @@ func linkDeclareCommand(c *cli) *cobra.Command {
 	disabled := flags.Bool("disabled", false, "create a disabled link, which copies nothing until you enable it")
 	cmd.RunE = c.remote(func(c *call) error {
 		spec := api.LinkSpec{
-			Source: c.args[0], Target: c.args[1], RewriteKey: given(cmd, "rewrite-key", rewrite),
-			Match: api.Match{Type: *match, Pattern: given(cmd, "pattern", pattern), Mode: *mode},
+			Source: c.args[0], Target: c.args[1], RewriteKey: flagIfSet(cmd, "rewrite-key", rewrite),
+			Match: api.Match{Type: *match, Pattern: flagIfSet(cmd, "pattern", pattern), Mode: *mode},
 		}
 		if cmd.Flags().Changed("headers") {
 			if !json.Valid([]byte(*headers)) {
@@ -75,7 +75,7 @@ func linkListCommand(c *cli) *cobra.Command {
 			for _, l := range page.Links {
 				t.row(l.ID, l.Source, l.Target, matchText(l.Match), rewriteText(l), l.Enabled)
 			}
-			more(t, page.NextCursor)
+			addNextPageHint(t, page.NextCursor)
 		})
 	})
 	return cmd
@@ -185,9 +185,9 @@ func (c *call) link(l api.Link, err error) error {
 func matchText(m api.Match) string {
 	switch {
 	case m.Pattern != nil:
-		return m.Type + " " + plain(*m.Pattern)
+		return m.Type + " " + terminalSafe(*m.Pattern)
 	case m.Headers != nil:
-		return strings.Join([]string{m.Mode, "of", m.Type, plain(string(m.Headers))}, " ")
+		return strings.Join([]string{m.Mode, "of", m.Type, terminalSafe(string(m.Headers))}, " ")
 	default:
 		return m.Type
 	}
@@ -195,7 +195,7 @@ func matchText(m api.Match) string {
 
 func rewriteText(l api.Link) string {
 	if l.RewriteKey == nil {
-		return none
+		return emptyCell
 	}
-	return plain(*l.RewriteKey)
+	return terminalSafe(*l.RewriteKey)
 }

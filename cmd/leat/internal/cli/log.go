@@ -18,7 +18,7 @@ import (
 // logFlags select events of the log.
 type logFlags struct {
 	from, to, message int64
-	since, until      moment
+	since, until      timeFlag
 	channel, actor    string
 	key, dedupID      string
 	kinds             []string
@@ -96,7 +96,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		From: eventstore.Position(f.from), To: eventstore.Position(f.to),
 		Since: f.since.Time, Until: f.until.Time,
 		Channel: f.channel, Kinds: kinds, MessageID: eventstore.MessageID(f.message), Actor: f.actor,
-		RoutingKey: given(cmd, "key", &f.key), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.kept, Cursor: f.cursor, Limit: f.limit,
+		RoutingKey: flagIfSet(cmd, "key", &f.key), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.kept, Cursor: f.cursor, Limit: f.limit,
 	}, nil
 }
 
@@ -112,7 +112,7 @@ func kindNames() string {
 func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	var last eventstore.Position
 	if lines {
-		n := &notes{to: c.cmd.ErrOrStderr()}
+		n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 		last, err = c.broker.CopyEvents(c.ctx(), c.out, filter, client.CopyConfig{
 			OnLost:    n.lost,
 			OnResumed: func(from eventstore.Position) { n.connected(fmt.Sprintf("at position %d", from)) },
@@ -153,15 +153,15 @@ func (c *call) printEvent(e *api.Event) error {
 	if c.field != nil {
 		return c.show(e, nil)
 	}
-	text := fmt.Sprintf("%d  %s  %s %s  %s\n", e.Position, cellText(e.At), shortKind(e.Kind), about(*e), orNone(e.Actor))
+	text := fmt.Sprintf("%d  %s  %s %s  %s\n", e.Position, cellText(e.At), shortKind(e.Kind), eventSummary(*e), orNone(e.Actor))
 	if _, err := io.WriteString(c.out, text); err != nil {
 		return fmt.Errorf("write events: %w", err)
 	}
 	return nil
 }
 
-// about says which channel and messages an event belongs to, and why it happened.
-func about(e api.Event) string {
+// eventSummary says which channel and messages an event belongs to, and why it happened.
+func eventSummary(e api.Event) string {
 	var text strings.Builder
 	text.WriteString(orNone(e.Channel))
 	if len(e.Messages) > 0 {
@@ -170,7 +170,7 @@ func about(e api.Event) string {
 	for _, r := range e.Ranges {
 		fmt.Fprintf(&text, " %d-%d", r[0], r[1])
 	}
-	if reason := eventReason(e); reason != none {
+	if reason := eventReason(e); reason != emptyCell {
 		text.WriteString(" (" + reason + ")")
 	}
 	return text.String()

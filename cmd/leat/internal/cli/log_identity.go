@@ -27,7 +27,7 @@ func logNameCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.say(log, "%s", plain(log.String()))
+			return c.say(log, "%s", terminalSafe(log.String()))
 		}),
 	}
 }
@@ -35,14 +35,14 @@ func logNameCommand(c *cli) *cobra.Command {
 // announceLog says on stderr which log a destructive command is about to change. An older broker cannot tell.
 func (c *call) announceLog() {
 	if log, err := c.broker.LogIdentity(c.ctx()); err == nil {
-		fmt.Fprintf(c.cmd.ErrOrStderr(), "Log: %s\n", plain(log.String()))
+		fmt.Fprintf(c.cmd.ErrOrStderr(), "Log: %s\n", terminalSafe(log.String()))
 	}
 }
 
 // foreignCausesRow says that a flow began in another log, if it did.
 func foreignCausesRow(t *table, id domain.MessageID, causes *domain.ForeignCauses) {
 	if causes != nil {
-		t.row(fmt.Sprintf("the flow began in another log: message %d was caused by %s of the log %s", id, idList(causes.MessageIDs), plain(string(causes.Log))))
+		t.row(fmt.Sprintf("the flow began in another log: message %d was caused by %s of the log %s", id, idList(causes.MessageIDs), terminalSafe(string(causes.Log))))
 	}
 }
 

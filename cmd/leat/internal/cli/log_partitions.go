@@ -28,7 +28,7 @@ func logPartitionsCommand(c *cli) *cobra.Command {
 func logTable(t *table, log api.Log) {
 	t.row("begins at", log.Begin)
 	if log.Seal == nil {
-		t.row("sealed", none)
+		t.row("sealed", emptyCell)
 	} else {
 		t.row("sealed to", fmt.Sprintf("%d, at %s", log.Seal.To, cellText(log.Seal.At)))
 		t.row("digest", log.Seal.Digest)
@@ -36,7 +36,7 @@ func logTable(t *table, log api.Log) {
 	t.row("")
 	t.row("POSITIONS", "EVENTS", "BYTES", "FROM", "TO", "SEALED", "ARCHIVED", "NEEDED FOR")
 	for _, p := range log.Partitions {
-		events := none
+		events := emptyCell
 		if p.Events >= 0 {
 			events = fmt.Sprint(p.Events)
 		}
@@ -54,13 +54,13 @@ func yes(is bool) string {
 
 func pinsText(pins []api.LogPin) string {
 	if len(pins) == 0 {
-		return none
+		return emptyCell
 	}
 	texts := make([]string, len(pins))
 	for i, p := range pins {
 		texts[i] = p.What
 		if p.Channel != "" {
-			texts[i] += fmt.Sprintf(" of %s from %d", plain(p.Channel), p.Position)
+			texts[i] += fmt.Sprintf(" of %s from %d", terminalSafe(p.Channel), p.Position)
 		}
 	}
 	return strings.Join(texts, ", ")

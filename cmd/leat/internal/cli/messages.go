@@ -36,12 +36,12 @@ func (p *pageFlags) read(cmd *cobra.Command) (client.MessagesFilter, error) {
 	if p.filter.Limit < 1 || p.filter.Limit > 1000 {
 		return p.filter, wrongUsage(cmd, "--limit must be from 1 to 1000")
 	}
-	p.filter.RoutingKey = given(cmd, "key", &p.key)
+	p.filter.RoutingKey = flagIfSet(cmd, "key", &p.key)
 	return p.filter, nil
 }
 
-// more adds a last line to a table that says how to get the next page.
-func more(t *table, cursor string) {
+// addNextPageHint adds a last line to a table that says how to get the next page.
+func addNextPageHint(t *table, cursor string) {
 	if cursor != "" {
 		t.row("there are more: --cursor " + cursor)
 	}
@@ -64,7 +64,7 @@ func peekCommand(c *cli) *cobra.Command {
 		if *from != "" && past.String() != "" {
 			return wrongUsage(cmd, "--as-of is for queues: read a stream --from a time")
 		}
-		past.lookAt(c)
+		past.apply(c)
 		if *from != "" {
 			return c.peekStream(*from, page.key, filter)
 		}
@@ -81,9 +81,9 @@ func peekCommand(c *cli) *cobra.Command {
 		return c.show(found, func(t *table) {
 			t.list("messages", "MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
 			for _, m := range found.Messages {
-				t.row(m.MessageID, plain(m.RoutingKey), m.Priority, m.State, m.Attempts, when(m), preview(m.Content))
+				t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Priority, m.State, m.Attempts, stateTimeText(m), preview(m.Content))
 			}
-			more(t, found.NextCursor)
+			addNextPageHint(t, found.NextCursor)
 		})
 	})
 	return cmd
@@ -101,7 +101,7 @@ func (c *call) peekStream(from, key string, filter client.MessagesFilter) error 
 	return c.show(found, func(t *table) {
 		t.list("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD", "HEADERS")
 		for _, m := range found.Messages {
-			t.row(m.Offset, m.MessageID, plain(m.RoutingKey), m.PublishedAt, preview(m.Content), headersInLine(m.Content))
+			t.row(m.Offset, m.MessageID, terminalSafe(m.RoutingKey), m.PublishedAt, preview(m.Content), headersInLine(m.Content))
 		}
 		if found.Next < found.End {
 			t.row("there are more: --from " + found.Next.String())
@@ -114,7 +114,7 @@ func headersInLine(c api.Content) string {
 	var headers map[string]json.RawMessage
 	_ = json.Unmarshal(c.Headers, &headers) // the headers are a JSON object or absent, so the error does not matter
 	if len(headers) == 0 {
-		return none
+		return emptyCell
 	}
 	pairs := slices.Sorted(maps.Keys(headers))
 	for i, name := range pairs {
@@ -125,9 +125,9 @@ func headersInLine(c api.Content) string {
 	return strings.Join(pairs, " ")
 }
 
-// when formats the timestamp relevant to a message's state, such as its due time if delayed, or its lease expiry if in
+// stateTimeText formats the timestamp relevant to a message's state, such as its due time if delayed, or its lease expiry if in
 // flight.
-func when(m api.StoredMessage) string {
+func stateTimeText(m api.StoredMessage) string {
 	switch m.State {
 	case "delayed":
 		if m.Attempts > 0 {
@@ -151,13 +151,13 @@ func reasonText(reason, detail, class string) string {
 		if text != "" {
 			text += ": "
 		}
-		text += plain(detail)
+		text += terminalSafe(detail)
 	}
 	if class != "" {
-		text += " [" + plain(class) + "]"
+		text += " [" + terminalSafe(class) + "]"
 	}
 	if text == "" {
-		return none
+		return emptyCell
 	}
 	return text
 }

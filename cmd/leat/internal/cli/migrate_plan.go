@@ -75,6 +75,6 @@ func (m migration) describe(t *table) {
 	}
 	t.row("brokers of earlier releases could no longer use the database")
 	if m.WaitsFor != "" {
-		t.row("the upgrade would have to wait: " + plain(m.WaitsFor))
+		t.row("the upgrade would have to wait: " + terminalSafe(m.WaitsFor))
 	}
 }

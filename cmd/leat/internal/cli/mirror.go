@@ -56,7 +56,7 @@ func mirrorListCommand(c *cli) *cobra.Command {
 				t.list("mirrors", "MIRROR", "SOURCE", "TARGET", "NEXT", "LAG", "FAILURE")
 				for i := range mirrors {
 					m := &mirrors[i]
-					t.row(m.Mirror, mirrored(m), plain(m.Target), m.Next, lagOf(m.Lag, m.Lost), orNone(m.Failure))
+					t.row(m.Mirror, mirrored(m), terminalSafe(m.Target), m.Next, lagOf(m.Lag, m.Lost), orNone(m.Failure))
 				}
 			})
 		}),
@@ -118,7 +118,7 @@ func (c *call) mirror(m *api.Mirror, err error) error {
 	return c.show(m, func(t *table) {
 		t.row("mirror", m.Mirror)
 		t.row("source", mirrored(m))
-		t.row("target", plain(m.Target))
+		t.row("target", terminalSafe(m.Target))
 		t.row("next", m.Next)
 		t.row("lag", lagOf(m.Lag, m.Lost))
 		t.row("failure", orNone(m.Failure))

@@ -31,7 +31,7 @@ func (e *oldBrokerError) versions() string {
 	if e.version == "" {
 		return "this program is " + version
 	}
-	return fmt.Sprintf("it runs %s, and this program is %s", plain(e.version), version)
+	return fmt.Sprintf("it runs %s, and this program is %s", terminalSafe(e.version), version)
 }
 
 // blameOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route, a field or a scope, and otherwise err.

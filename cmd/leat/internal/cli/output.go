@@ -82,8 +82,8 @@ func (p printer) show(value any, people func(t *table)) error {
 	if _, err := p.out.Write(text.Bytes()); err != nil {
 		return fmt.Errorf("write output: %w", err)
 	}
-	if t.lacks != "" {
-		p.foundNo(t.lacks)
+	if t.emptyNoun != "" {
+		p.foundNo(t.emptyNoun)
 	}
 	return nil
 }
@@ -98,18 +98,18 @@ func (p printer) say(value any, format string, args ...any) error {
 
 // table aligns rows of cells.
 type table struct {
-	w     *tabwriter.Writer
-	lacks string // noun for the "found no …" note on an empty list; cleared by the first row
+	w         *tabwriter.Writer
+	emptyNoun string // noun for the "found no …" note on an empty list; cleared by the first row
 }
 
 // list writes the header of a list of items. If no row follows, the user is told that there are none.
 func (t *table) list(items string, header ...any) {
 	t.row(header...)
-	t.lacks = items
+	t.emptyNoun = items
 }
 
 func (t *table) row(cells ...any) {
-	t.lacks = ""
+	t.emptyNoun = ""
 	texts := make([]string, len(cells))
 	for i, cell := range cells {
 		texts[i] = cellText(cell)
@@ -117,8 +117,8 @@ func (t *table) row(cells ...any) {
 	fmt.Fprintln(t.w, strings.TrimRight(strings.Join(texts, "\t"), "\t"))
 }
 
-// none stands for an empty cell.
-const none = "-"
+// emptyCell stands for an empty cell.
+const emptyCell = "-"
 
 func cellText(cell any) string {
 	switch v := cell.(type) {
@@ -128,12 +128,12 @@ func cellText(cell any) string {
 		return v.Local().Format("2006-01-02T15:04:05.000Z07:00")
 	case *time.Time:
 		if v == nil {
-			return none
+			return emptyCell
 		}
 		return cellText(*v)
 	case *int64:
 		if v == nil {
-			return none
+			return emptyCell
 		}
 		return cellText(*v)
 	default:
@@ -141,9 +141,9 @@ func cellText(cell any) string {
 	}
 }
 
-// plain makes text from other clients safe for a terminal. It quotes empty text, and text
+// terminalSafe makes text from other clients safe for a terminal. It quotes empty text, and text
 // with characters that cannot be printed.
-func plain(text string) string {
+func terminalSafe(text string) string {
 	if text != "" && utf8.ValidString(text) && strings.IndexFunc(text, notPrintable) < 0 {
 		return text
 	}
@@ -155,9 +155,9 @@ func notPrintable(r rune) bool { return !unicode.IsPrint(r) }
 // orNone returns text in a form that is safe for a terminal, or "-" if it is empty.
 func orNone(text string) string {
 	if text == "" {
-		return none
+		return emptyCell
 	}
-	return plain(text)
+	return terminalSafe(text)
 }
 
 // previewRunes is how many characters of a payload or a reason a table shows.
@@ -167,7 +167,7 @@ const previewRunes = 60
 func preview(c api.Content) string {
 	payload := c.Bytes()
 	if payload == nil {
-		return none
+		return emptyCell
 	}
 	if !utf8.Valid(payload) {
 		return fmt.Sprintf("(%d bytes)", len(payload))
@@ -180,11 +180,11 @@ func beginning(text string) string {
 	runes := 0
 	for i := range text {
 		if runes == previewRunes {
-			return plain(text[:i]) + "…"
+			return terminalSafe(text[:i]) + "…"
 		}
 		runes++
 	}
-	return plain(text)
+	return terminalSafe(text)
 }
 
 // quantity returns a number with its noun, as in "1 message" and "2 messages".

@@ -46,7 +46,7 @@ func (c *call) pause(reason string) error {
 	case reason == "" && before.Kind == "queue" && pausedFor(before) == "":
 		c.note("%s was not paused", before.Name)
 	case reason != "" && before.Kind == "queue" && pausedFor(before) != "":
-		c.note("%s was paused already (%s)", before.Name, plain(pausedFor(before)))
+		c.note("%s was paused already (%s)", before.Name, terminalSafe(pausedFor(before)))
 	}
 	channel, err := c.broker.AlterChannel(c.ctx(), c.args[0], api.ChannelPatch{Policy: api.PolicyPatch{Paused: &reason}})
 	if err != nil {

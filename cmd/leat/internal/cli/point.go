@@ -39,7 +39,7 @@ func pointListCommand(c *cli) *cobra.Command {
 				t.list("points", "POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "STATE")
 				for i := range page.Points {
 					p := &page.Points[i]
-					t.row(p.Point, p.Next, lagOf(p.Lag, p.Lost), age(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), pointState(p))
+					t.row(p.Point, p.Next, lagOf(p.Lag, p.Lost), formatAge(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), pointState(p))
 				}
 			})
 		}),
@@ -147,7 +147,7 @@ func filterFlags(cmd *cobra.Command) func() (*api.Match, error) {
 		if !slices.ContainsFunc([]string{"match", "pattern", "headers", "headers-mode"}, flags.Changed) {
 			return nil, nil
 		}
-		match := api.Match{Type: *kind, Pattern: given(cmd, "pattern", pattern), Mode: *mode}
+		match := api.Match{Type: *kind, Pattern: flagIfSet(cmd, "pattern", pattern), Mode: *mode}
 		if flags.Changed("headers") {
 			if match.Headers = json.RawMessage(*headers); !json.Valid(match.Headers) {
 				return nil, wrongUsage(cmd, "--headers must be a JSON object")
@@ -175,9 +175,9 @@ func haltOf(p *api.Point) string {
 
 func pointState(p *api.Point) string {
 	if p.Paused == "" {
-		return none
+		return emptyCell
 	}
-	return haltOf(p) + ": " + plain(p.Paused)
+	return haltOf(p) + ": " + terminalSafe(p.Paused)
 }
 
 // point shows a point, unless there was an error.
@@ -192,7 +192,7 @@ func (c *call) point(p *api.Point, err error) error {
 		t.row("next", p.Next)
 		t.row("end", p.End)
 		t.row("lag", lagOf(p.Lag, p.Lost))
-		t.row("age", age(p.LagSeconds))
+		t.row("age", formatAge(p.LagSeconds))
 		if p.Outcome != "" {
 			t.row("outcome", p.Outcome)
 		}
@@ -200,7 +200,7 @@ func (c *call) point(p *api.Point, err error) error {
 			t.row("match", matchText(*p.Match))
 		}
 		if p.Paused != "" {
-			t.row(haltOf(p), plain(p.Paused))
+			t.row(haltOf(p), terminalSafe(p.Paused))
 		}
 		if p.ParkIn != "" {
 			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))
@@ -213,7 +213,7 @@ func (c *call) point(p *api.Point, err error) error {
 			t.row("partition", q.Partition, q.Next, orNone(q.Member))
 		}
 		for _, m := range p.Members {
-			t.row("reader", plain(m.Member), "at "+m.Broker)
+			t.row("reader", terminalSafe(m.Member), "at "+m.Broker)
 		}
 	})
 }

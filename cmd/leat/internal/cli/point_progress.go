@@ -28,10 +28,10 @@ func pointAlterCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		patch := api.PointPatch{Match: match, MaxAttempts: given(cmd, "max-attempts", attempts), ParkIn: given(cmd, "park-in", queue)}
+		patch := api.PointPatch{Match: match, MaxAttempts: flagIfSet(cmd, "max-attempts", attempts), ParkIn: flagIfSet(cmd, "park-in", queue)}
 		retry := api.RetryPatch{
-			Strategy: given(cmd, "retry-strategy", strategy), Jitter: given(cmd, "jitter", jitter),
-			BaseDelay: given(cmd, "base-delay", (*api.Duration)(baseDelay)), MaxDelay: given(cmd, "max-delay", (*api.Duration)(maxDelay)),
+			Strategy: flagIfSet(cmd, "retry-strategy", strategy), Jitter: flagIfSet(cmd, "jitter", jitter),
+			BaseDelay: flagIfSet(cmd, "base-delay", (*api.Duration)(baseDelay)), MaxDelay: flagIfSet(cmd, "max-delay", (*api.Duration)(maxDelay)),
 		}
 		if retry != (api.RetryPatch{}) {
 			patch.Retry = &retry

@@ -69,10 +69,10 @@ var policyWording = map[string]struct{ label, zero string }{
 	"publish-rate":          {"", noLimit},
 	"delete-after":          {"deleted after", "never"},
 	"max-deliveries":        {"", noLimit},
-	"non-retryable":         {"non-retryable", none},
+	"non-retryable":         {"non-retryable", emptyCell},
 	"dead-letter-expired":   {"dead-letter expired", ""},
-	"message-ttl":           {"", none},
-	"dead-letter-to":        {"dead-letter to", none},
+	"message-ttl":           {"", emptyCell},
+	"dead-letter-to":        {"dead-letter to", emptyCell},
 	"dead-letter-key":       {"dead-letter key", "that of the message"},
 	"dead-letter-keep":      {"dead letters stay", ""},
 	"dead-letter-retention": {"dead letters kept", "forever"},
@@ -102,14 +102,14 @@ func policyTable(t *table, p *api.Policy) {
 		if wording.zero != "" && reflect.ValueOf(value).IsZero() {
 			value = wording.zero
 		} else if text, ok := value.(string); ok {
-			value = plain(text)
+			value = terminalSafe(text)
 		}
 		t.row(cmp.Or(wording.label, strings.ReplaceAll(field.Flag, "-", " ")), value)
 	}
 }
 
-// given returns the value of a flag, or nil if the command line does not have the flag.
-func given[T any](cmd *cobra.Command, name string, value *T) *T {
+// flagIfSet returns the value of a flag, or nil if the command line does not have the flag.
+func flagIfSet[T any](cmd *cobra.Command, name string, value *T) *T {
 	if !cmd.Flags().Changed(name) {
 		return nil
 	}

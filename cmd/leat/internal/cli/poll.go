@@ -46,6 +46,6 @@ func pollCommand(c *cli) *cobra.Command {
 func deliveryTable(t *table, deliveries []api.Delivery) {
 	t.row("RECEIPT", "MESSAGE", "KEY", "ATTEMPT", "LEASE UNTIL", "PAYLOAD")
 	for _, d := range deliveries {
-		t.row(d.Receipt, d.MessageID, plain(d.RoutingKey), d.Attempt, d.LeaseUntil, preview(d.Content))
+		t.row(d.Receipt, d.MessageID, terminalSafe(d.RoutingKey), d.Attempt, d.LeaseUntil, preview(d.Content))
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/term"
 )
 
-// spin shows a spinner on a terminal.
-func spin(what string) (done func()) {
+// showSpinner shows a spinner on a terminal.
+func showSpinner(what string) (done func()) {
 	_, done = count(what)
 	return done
 }
@@ -27,10 +27,10 @@ func count(what string, options ...progressbar.Option) (add func(int), done func
 	return func(n int) { _ = bar.Add(n) }, func() { _ = bar.Finish() }
 }
 
-const lookEvery = 200 * time.Millisecond
+const lookInterval = 200 * time.Millisecond
 
-// follow shows a progress bar on a terminal until done is called. It polls look for the progress.
-func follow(ctx context.Context, what string, look func(context.Context) (done, total int64, err error)) (done func()) {
+// pollProgress shows a progress bar on a terminal until done is called. It polls look for the progress.
+func pollProgress(ctx context.Context, what string, look func(context.Context) (done, total int64, err error)) (done func()) {
 	if !term.IsTerminal(int(os.Stderr.Fd())) {
 		return func() {}
 	}
@@ -39,7 +39,7 @@ func follow(ctx context.Context, what string, look func(context.Context) (done, 
 	drawing.Go(func() {
 		bar := progressbar.NewOptions64(1, append(barOptions(what), progressbar.OptionSetPredictTime(true))...)
 		defer func() { _ = bar.Finish() }() // if the terminal fails, nothing can be shown
-		tick := time.NewTicker(lookEvery)
+		tick := time.NewTicker(lookInterval)
 		defer tick.Stop()
 		for {
 			select {
@@ -68,8 +68,8 @@ func barOptions(what string) []progressbar.Option {
 	}
 }
 
-// share shows a progress bar on a terminal. Call hide before writing other output.
-func share(what string) (show func(done, total int64), hide func()) {
+// showProgressBar shows a progress bar on a terminal. Call hide before writing other output.
+func showProgressBar(what string) (show func(done, total int64), hide func()) {
 	if !term.IsTerminal(int(os.Stderr.Fd())) {
 		return func(_, _ int64) {}, func() {}
 	}

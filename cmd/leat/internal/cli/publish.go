@@ -24,12 +24,12 @@ import (
 type publishFlags struct {
 	key         string
 	keyField    string
-	header      texts
+	header      keyValueFlag
 	headers     string
 	priority    int
 	delay, ttl  time.Duration
-	deliverAt   instant
-	expiresAt   instant
+	deliverAt   timestampFlag
+	expiresAt   timestampFlag
 	dedupID     string
 	causedBy    []string
 	expected    int64
@@ -127,7 +127,7 @@ func (f *publishFlags) check(c *call) error {
 	if len(c.args) > 1 && (f.file != "" || f.ndjson && c.args[1] != "-") {
 		return wrongUsage(c.cmd, "the payload is given twice: as an argument and with --file or --ndjson")
 	}
-	if len(c.args) < 2 && f.file == "" && c.typing() {
+	if len(c.args) < 2 && f.file == "" && c.inputIsTerminal() {
 		return wrongUsage(c.cmd, "there is no payload: give it as an argument, with --file, or - to type it")
 	}
 	if f.lines && len(c.args) > 1 && c.args[1] != "-" && !json.Valid([]byte(c.args[1])) {
@@ -282,14 +282,14 @@ func (f *publishFlags) headersJSON() (json.RawMessage, error) {
 	return json.Marshal(f.header)
 }
 
-// texts is a flag name=value that can be repeated for other names.
-type texts map[string]string
+// keyValueFlag is a flag name=value that can be repeated for other names.
+type keyValueFlag map[string]string
 
 // String is "", so that --help shows no default.
-func (t *texts) String() string { return "" }
+func (t *keyValueFlag) String() string { return "" }
 
 // Set adds a value.
-func (t *texts) Set(text string) error {
+func (t *keyValueFlag) Set(text string) error {
 	name, value, ok := strings.Cut(text, "=")
 	if !ok || name == "" {
 		return errors.New("not of the form name=value")
@@ -298,11 +298,11 @@ func (t *texts) Set(text string) error {
 		return fmt.Errorf("%s is given twice", name)
 	}
 	if *t == nil {
-		*t = texts{}
+		*t = keyValueFlag{}
 	}
 	(*t)[name] = value
 	return nil
 }
 
 // Type is the name of the value in --help.
-func (t *texts) Type() string { return "name=value" }
+func (t *keyValueFlag) Type() string { return "name=value" }

@@ -38,8 +38,8 @@ type batch struct {
 // the broker will reject, and the reason.
 type lineFormat func(line []byte) (message []byte, fault string)
 
-// total adds up the results of all batches.
-type total struct {
+// publishTotals adds up the results of all batches.
+type publishTotals struct {
 	published, duplicates, refused int
 	uncopied                       int // messages neither copied nor stored in a stream, and so possibly unroutable
 	position                       eventstore.Position
@@ -51,7 +51,7 @@ func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error 
 	began := time.Now()
 	add, done := count("publishing", progressbar.OptionShowCount(), progressbar.OptionShowIts())
 	defer done()
-	var sum total
+	var sum publishTotals
 	for line := 0; ; {
 		b, err := readBatch(reader, &line, format)
 		if err != nil {
@@ -67,7 +67,7 @@ func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error 
 		add(len(b.lines))
 	}
 	done()
-	if sum == (total{}) {
+	if sum == (publishTotals{}) {
 		c.note("the input has no lines")
 	}
 	if !c.json {
@@ -169,7 +169,7 @@ func (b batch) likelyCause() string {
 	}
 }
 
-func publishBatch(c *call, b batch, partial bool, sum *total) error {
+func publishBatch(c *call, b batch, partial bool, sum *publishTotals) error {
 	result, err := c.broker.PublishBatch(c.ctx(), c.args[0], client.Batch{Lines: b.text, Partial: partial})
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
 		return b.locate(problem)
@@ -208,7 +208,7 @@ func (b batch) reword(item *api.ProblemItem, index int) {
 // from it.
 var parserText = regexp.MustCompile(`^(This is not JSON): .*, at byte (\d+)\.$`)
 
-func (t *total) add(result api.PublishResult) {
+func (t *publishTotals) add(result api.PublishResult) {
 	for _, m := range result.Messages {
 		if staysOnlyInQueue(m) {
 			t.uncopied++

@@ -53,15 +53,15 @@ func (c *call) confirmPurge() error {
 	return c.confirm(fmt.Sprintf("Remove %d ready and %d delayed messages of %s?", n.Ready, n.Delayed, channel.Name))
 }
 
-// typing reports whether the input of the command is a terminal.
-func (c *call) typing() bool {
+// inputIsTerminal reports whether the input of the command is a terminal.
+func (c *call) inputIsTerminal() bool {
 	file, ok := c.cmd.InOrStdin().(*os.File)
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
 // onTerminal returns a usage error if stdin is not a terminal, which a confirmation prompt needs.
 func (c *call) onTerminal() error {
-	if !c.typing() {
+	if !c.inputIsTerminal() {
 		return wrongUsage(c.cmd, "%s asks before it removes anything, which needs a terminal: give --yes", c.cmd.Name())
 	}
 	return nil

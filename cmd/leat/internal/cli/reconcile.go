@@ -53,7 +53,7 @@ func reconcileCommand(c *cli) *cobra.Command {
   leat reconcile orders mails --at-least-one --archive s3://acme-audit/leat`,
 	}
 	request := api.ReconcileRequest{}
-	var since, until moment
+	var since, until timeFlag
 	flags := cmd.Flags()
 	flags.Var(&since, "since", "only messages that came to the source at this time or later, or at most this long ago (default: the whole log)")
 	flags.Var(&until, "until", "only messages that came before this time, or longer ago; their effects may be later")
@@ -67,9 +67,9 @@ func reconcileCommand(c *cli) *cobra.Command {
 	flags.Lookup("match").Usage = "filter for the messages of the source: exact, topic, headers, or all for no filter (default: topic with --pattern, headers with --headers)"
 	run := c.remoteOrArchive(cmd, func(c *call) error {
 		request.Source, request.Target = c.args[0], c.args[1]
-		request.Since, request.Until = given(cmd, "since", &since.Time), given(cmd, "until", &until.Time)
+		request.Since, request.Until = flagIfSet(cmd, "since", &since.Time), flagIfSet(cmd, "until", &until.Time)
 		request.From, request.To = eventstore.Position(*from), eventstore.Position(*to)
-		request.Within = given(cmd, "within", (*api.Duration)(within))
+		request.Within = flagIfSet(cmd, "within", (*api.Duration)(within))
 		return c.reconcile(request)
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
@@ -98,7 +98,7 @@ func (c *call) reconcile(request api.ReconcileRequest) error {
 		return err
 	}
 	defer out.close()
-	show, hide := share("reconciling")
+	show, hide := showProgressBar("reconciling")
 	defer hide()
 	var total reconcileTotal
 	for more := true; more; more = request.Cursor != "" {
@@ -187,7 +187,7 @@ func (t *reconcileTotal) table(out *table) {
 		var places []string
 		for _, a := range t.Apart {
 			if a.Reason == count.reason && a.Channel != "" {
-				places = append(places, fmt.Sprintf("%d in %s", a.Messages, plain(a.Channel)))
+				places = append(places, fmt.Sprintf("%d in %s", a.Messages, terminalSafe(a.Channel)))
 			}
 		}
 		switch {

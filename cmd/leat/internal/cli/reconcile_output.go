@@ -73,7 +73,7 @@ func (o *reconcileOutput) rows(page *api.Reconciliation) error {
 				o.begun = true
 				row("MESSAGE", "TIME", "STATE", "DIFFERENCE", "EFFECTS")
 			}
-			effects := cmp.Or(api.FormatCauses(m.Effects), none)
+			effects := cmp.Or(api.FormatCauses(m.Effects), emptyCell)
 			if differenceNames[i] == "late" {
 				effects += " after " + time.Duration(m.Took).Round(time.Millisecond).String()
 			}

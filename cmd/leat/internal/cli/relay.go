@@ -56,7 +56,7 @@ func relayListCommand(c *cli) *cobra.Command {
 				t.list("relays", "RELAY", "TABLE", "CHANNEL", "MOVED", "LAG", "FAILURE")
 				for i := range relays {
 					r := &relays[i]
-					t.row(r.Relay, plain(r.Table), r.Channel, r.Moved, r.Lag, failureText(r))
+					t.row(r.Relay, terminalSafe(r.Table), r.Channel, r.Moved, r.Lag, failureText(r))
 				}
 			})
 		}),
@@ -106,9 +106,9 @@ func relayDeleteCommand(c *cli) *cobra.Command {
 
 func failureText(r *api.Relay) string {
 	if r.Failure == "" {
-		return none
+		return emptyCell
 	}
-	return plain(r.Failure)
+	return terminalSafe(r.Failure)
 }
 
 // relay shows a relay, unless there was an error.
@@ -118,7 +118,7 @@ func (c *call) relay(r api.Relay, err error) error {
 	}
 	return c.show(r, func(t *table) {
 		t.row("relay", r.Relay)
-		t.row("table", plain(r.Table))
+		t.row("table", terminalSafe(r.Table))
 		t.row("channel", r.Channel)
 		t.row("deletes rows", r.Delete)
 		t.row("every", r.Every)

@@ -27,7 +27,7 @@ func republishCommand(c *cli) *cobra.Command {
 type republishFlags struct {
 	from, to             int64
 	fromOffset, toOffset int64
-	since, until         moment
+	since, until         timeFlag
 	key                  string
 	rate                 int
 	dryRun               bool
@@ -115,10 +115,10 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 	ids, err := readIDs(cmd, f.ids)
 	return api.RepublishRequest{
 		Source: source, Target: target, From: eventstore.Position(f.from), To: eventstore.Position(f.to),
-		FromOffset: (*eventstore.Offset)(given(cmd, "from-offset", &f.fromOffset)),
-		ToOffset:   (*eventstore.Offset)(given(cmd, "to-offset", &f.toOffset)),
-		Since:      orNil(f.since.Time), Until: orNil(f.until.Time), Key: given(cmd, "key", &f.key), Rate: f.rate, DryRun: f.dryRun,
-		Wait: api.Duration(f.wait), AckedBy: given(cmd, "acked-by", &f.ackedBy), IDs: given(cmd, "id", &ids), Again: f.again, Limit: f.limit,
+		FromOffset: (*eventstore.Offset)(flagIfSet(cmd, "from-offset", &f.fromOffset)),
+		ToOffset:   (*eventstore.Offset)(flagIfSet(cmd, "to-offset", &f.toOffset)),
+		Since:      orNil(f.since.Time), Until: orNil(f.until.Time), Key: flagIfSet(cmd, "key", &f.key), Rate: f.rate, DryRun: f.dryRun,
+		Wait: api.Duration(f.wait), AckedBy: flagIfSet(cmd, "acked-by", &f.ackedBy), IDs: flagIfSet(cmd, "id", &ids), Again: f.again, Limit: f.limit,
 	}, err
 }
 
@@ -188,7 +188,7 @@ func previewTable(t *table, p *api.RecallPreview) {
 		if e.Channel == "" {
 			t.row("(not readable)", e.Messages)
 		} else {
-			t.row(plain(e.Channel), e.Messages)
+			t.row(terminalSafe(e.Channel), e.Messages)
 		}
 	}
 	t.row()
@@ -196,9 +196,9 @@ func previewTable(t *table, p *api.RecallPreview) {
 
 // republishText describes the result of a republish or of a dry run.
 func republishText(r api.Republish) string {
-	text := fmt.Sprintf("%s of %s republished into %s (republish %d)", quantity(r.Messages, "message"), plain(r.Source), plain(r.Target), r.ID)
+	text := fmt.Sprintf("%s of %s republished into %s (republish %d)", quantity(r.Messages, "message"), terminalSafe(r.Source), terminalSafe(r.Target), r.ID)
 	if r.ID == 0 {
-		text = fmt.Sprintf("%s, %d bytes, would be republished into %s", quantity(r.Messages, "message"), r.Bytes, plain(r.Target))
+		text = fmt.Sprintf("%s, %d bytes, would be republished into %s", quantity(r.Messages, "message"), r.Bytes, terminalSafe(r.Target))
 	}
 	return text + countsText(r)
 }
@@ -241,9 +241,9 @@ func republishListCommand(c *cli) *cobra.Command {
 		return c.show(page, func(t *table) {
 			t.list("republishes", "REPUBLISH", "SOURCE", "TARGET", "STARTED", "CHANGED", "MESSAGES", "DONE")
 			for _, r := range page.Republishes {
-				t.row(r.ID, plain(r.Source), plain(r.Target), r.StartedAt, r.ChangedAt, r.Messages, fmt.Sprintf("%.0f %%", 100*r.Done))
+				t.row(r.ID, terminalSafe(r.Source), terminalSafe(r.Target), r.StartedAt, r.ChangedAt, r.Messages, fmt.Sprintf("%.0f %%", 100*r.Done))
 			}
-			more(t, page.NextCursor)
+			addNextPageHint(t, page.NextCursor)
 		})
 	})
 	return cmd

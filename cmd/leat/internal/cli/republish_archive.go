@@ -177,7 +177,7 @@ func (r *archivedRepublish) report() error {
 	result.Done, result.Finished, result.ChangedAt = 1, true, time.Now().UTC()
 	text := republishText(result)
 	if !r.request.DryRun {
-		text = fmt.Sprintf("%d messages of %s republished into %s from the archive%s", result.Messages, plain(result.Source), plain(result.Target), countsText(result))
+		text = fmt.Sprintf("%d messages of %s republished into %s from the archive%s", result.Messages, terminalSafe(result.Source), terminalSafe(result.Target), countsText(result))
 	}
 	err := r.show(result, func(t *table) { t.row(text) })
 	if err == nil && !r.request.DryRun && result.Gone > 0 {

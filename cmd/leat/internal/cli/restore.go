@@ -74,7 +74,7 @@ func restoreCommand(c *cli) *cobra.Command {
 			t.row(fmt.Sprintf("Restored positions %d to %d, as of %s. Streams have the new epoch %d.",
 				result.From, result.To, result.At.Format(time.RFC3339), result.Epoch))
 			for _, note := range result.Notes {
-				t.row(plain(note))
+				t.row(terminalSafe(note))
 			}
 		})
 	}
@@ -109,7 +109,7 @@ func stepProgress(cmd *cobra.Command) (progress func(step string, done, total in
 	return func(step string, done, total int64) {
 		if step != current {
 			hide()
-			show, hide = share(step)
+			show, hide = showProgressBar(step)
 			current, printed = step, time.Time{}
 		}
 		show(done, total)

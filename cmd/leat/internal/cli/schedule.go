@@ -79,7 +79,7 @@ func scheduleListCommand(c *cli) *cobra.Command {
 				t.list("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST MESSAGE", "FAILURE")
 				for i := range schedules {
 					s := &schedules[i]
-					t.row(s.Schedule, s.Channel, plain(s.Cron), s.Zone, s.Next[0], lastMessage(s), orNone(s.Failure))
+					t.row(s.Schedule, s.Channel, terminalSafe(s.Cron), s.Zone, s.Next[0], lastMessage(s), orNone(s.Failure))
 				}
 			})
 		}),
@@ -126,7 +126,7 @@ func scheduleDeleteCommand(c *cli) *cobra.Command {
 
 func lastMessage(s *api.Schedule) string {
 	if s.MessageID == 0 {
-		return none
+		return emptyCell
 	}
 	return s.MessageID.String()
 }
@@ -138,9 +138,9 @@ func (c *call) schedule(s *api.Schedule, err error) error {
 	}
 	return c.show(s, func(t *table) {
 		t.row("schedule", s.Schedule)
-		t.row("cron", plain(s.Cron)+", "+s.Zone)
+		t.row("cron", terminalSafe(s.Cron)+", "+s.Zone)
 		t.row("channel", s.Channel)
-		t.row("routing key", plain(s.RoutingKey))
+		t.row("routing key", terminalSafe(s.RoutingKey))
 		t.row("payload", preview(s.Content))
 		t.row("headers", orNone(string(s.Headers)))
 		t.row("priority", s.Priority)
@@ -151,7 +151,7 @@ func (c *call) schedule(s *api.Schedule, err error) error {
 		t.row("last due", s.DueAt)
 		t.row("last message", lastMessage(s))
 		t.row("failure", orNone(s.Failure))
-		t.row("client", plain(s.Actor))
+		t.row("client", terminalSafe(s.Actor))
 		t.row("declared at", s.DeclaredAt)
 	})
 }

@@ -50,9 +50,9 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.Var(parsed(&config.Decoder, replication.PgOutput, oneOf(replication.PgOutput, replication.Wal2JSON)), "decoder",
 		"logical decoding output plugin: pgoutput or wal2json")
 	projections := flags.Bool("projections", true, "compute the statistics and other projections; one broker of a database is enough")
-	flags.Var(parsed(&config.Origins, "", list(httpapi.ParseOrigins)), "allow-origin", "origins whose pages may subscribe and consume, such as "+
+	flags.Var(parsed(&config.Origins, "", listParser(httpapi.ParseOrigins)), "allow-origin", "origins whose pages may subscribe and consume, such as "+
 		"https://shop.example or http://localhost:*, separated by commas; default: the broker's own host")
-	flags.Var(parsed(&config.Hosts, "", list(httpapi.ParseHosts)), "allow-host", "host names of the broker that clients may use, such as leat.example, "+
+	flags.Var(parsed(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names of the broker that clients may use, such as leat.example, "+
 		"separated by commas; localhost and IP addresses always work")
 	durable := flags.Bool("durable-views", false, "deprecated: the queue views always survive a crash of PostgreSQL")
 	flags.Lookup("durable-views").Hidden = true
@@ -79,11 +79,11 @@ func serveCommand(c *cli) *cobra.Command {
 		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		config.Durable = given(cmd, "durable-views", durable)
+		config.Durable = flagIfSet(cmd, "durable-views", durable)
 		config.NoSeal = flags.Changed("seal") || os.Getenv("LEAT_SEAL") != ""
 		config.Idle = !*projections
 		config.Logger, config.Version = newLogger(c.log, level), version
-		config.Serving = systemd(config.Logger)
+		config.Serving = systemdNotifier(config.Logger)
 		return server.Run(cmd.Context(), config)
 	}
 	return cmd
@@ -113,8 +113,8 @@ func parseLevel(text string) (level slog.Level, err error) {
 	return level, err
 }
 
-// list makes a parser for values that are separated by commas.
-func list[T any](parse func([]string) (T, error)) func(string) (T, error) {
+// listParser makes a parser for values that are separated by commas.
+func listParser[T any](parse func([]string) (T, error)) func(string) (T, error) {
 	return func(text string) (T, error) { return parse(literal.List(text)) }
 }
 

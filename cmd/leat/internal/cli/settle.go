@@ -47,7 +47,7 @@ func nackCommand(c *cli) *cobra.Command {
 	stack := flags.String("stack", "", "stack trace, which leat trace shows")
 	cmd.RunE = c.settle(func(c *call, receipts []string) (api.SettleResult, error) {
 		return c.broker.Nack(c.ctx(), c.args[0], api.NackRequest{
-			Receipts: receipts, Action: *action, Delay: (*api.Duration)(given(cmd, "delay", delay)),
+			Receipts: receipts, Action: *action, Delay: (*api.Duration)(flagIfSet(cmd, "delay", delay)),
 			Reason: *reason, ErrorClass: *class, Stack: *stack,
 		})
 	})
@@ -117,7 +117,7 @@ func (c *cli) settle(do func(c *call, receipts []string) (api.SettleResult, erro
 		if err != nil {
 			return err
 		}
-		receipts, refused, err := c.ofMessages(receipts)
+		receipts, refused, err := c.receiptsForMessages(receipts)
 		if err != nil {
 			return err
 		}
@@ -157,9 +157,9 @@ func (c *call) receipts() ([]string, error) {
 	return receipts, nil
 }
 
-// ofMessages replaces message ids by the receipts of their deliveries. It refuses messages that no
+// receiptsForMessages replaces message ids by the receipts of their deliveries. It refuses messages that no
 // consumer has.
-func (c *call) ofMessages(given []string) (receipts []string, refused []api.FailedReceipt, err error) {
+func (c *call) receiptsForMessages(given []string) (receipts []string, refused []api.FailedReceipt, err error) {
 	for _, text := range given {
 		id, err := eventstore.ParseMessageID(text)
 		if err != nil { // not a message id: pass it on as a receipt

@@ -13,15 +13,15 @@ import (
 	"leat/eventstore/literal"
 )
 
-// spelled is a flag whose text is translated into the form that pflag parses.
-type spelled struct {
+// translatedFlag is a flag whose text is translated into the form that pflag parses.
+type translatedFlag struct {
 	pflag.Value
 
 	translate func(string) (string, error)
 }
 
 // Set parses the value.
-func (s *spelled) Set(text string) error {
+func (s *translatedFlag) Set(text string) error {
 	text, err := s.translate(text)
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ func translator[T any](parse func(string) (T, error)) func(string) (string, erro
 func acceptSpellings(cmd *cobra.Command, args []string) {
 	wrap := func(flag *pflag.Flag) {
 		if translate := translatorOf(cmd, flag, args); translate != nil {
-			flag.Value = &spelled{flag.Value, translate}
+			flag.Value = &translatedFlag{flag.Value, translate}
 			if flag.DefValue == "0s" || flag.DefValue == "[]" {
 				flag.DefValue = "" // hide the zero default in --help, as pflag does for its built-in types
 			}

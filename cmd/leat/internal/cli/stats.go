@@ -18,7 +18,7 @@ func statsCommand(c *cli) *cobra.Command {
 			"from the due time, to the first delivery and to the ack. Percentiles have an error of at most 1 %.\n" +
 			"-o json has all counts.",
 	}
-	var since, until moment
+	var since, until timeFlag
 	flags := cmd.Flags()
 	flags.Var(&since, "since", "start of the statistics, at most 31 days before --until (default: 1h before --until)")
 	flags.Var(&until, "until", "end of the statistics (default: now)")
@@ -50,7 +50,7 @@ func statsCommand(c *cli) *cobra.Command {
 
 func percentile(l api.Latencies, s api.Seconds) string {
 	if l.Count == 0 {
-		return none
+		return emptyCell
 	}
 	return s.Duration().String()
 }
@@ -70,7 +70,7 @@ func failuresCommand(c *cli) *cobra.Command {
 		return c.show(list, func(t *table) {
 			t.list("failures", "CHANNEL", "KEY", "REASON", "FAILURES", "DEAD", "LAST", "LAST MESSAGE")
 			for _, f := range list.Failures {
-				t.row(f.Channel, plain(f.RoutingKey), briefReason("", f.Reason, ""), f.Failures, f.Dead, f.LastAt, f.LastMessage)
+				t.row(f.Channel, terminalSafe(f.RoutingKey), briefReason("", f.Reason, ""), f.Failures, f.Dead, f.LastAt, f.LastMessage)
 			}
 		})
 	})
@@ -92,7 +92,7 @@ func activityFilter(cmd *cobra.Command, args []string, limit int) (f client.Acti
 func lagText(p *api.Projection) string {
 	switch {
 	case p.Failure != nil:
-		return fmt.Sprintf("waits at position %d: %s", p.Failure.Position, plain(p.Failure.Error))
+		return fmt.Sprintf("waits at position %d: %s", p.Failure.Position, terminalSafe(p.Failure.Error))
 	case p.Stopped:
 		return fmt.Sprintf("stopped, %d positions behind", p.LagPositions)
 	case p.LagPositions == 0:

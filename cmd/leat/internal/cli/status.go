@@ -64,7 +64,7 @@ func readyCommand(c *cli) *cobra.Command {
 func statusTable(t *table, s api.Status) {
 	t.row("version", fmt.Sprintf("%s, running since %s", s.Version, cellText(s.StartedAt)))
 	if s.Identity.ID != "" {
-		t.row("log", plain(s.Identity.String()))
+		t.row("log", terminalSafe(s.Identity.String()))
 	}
 	if s.Open {
 		t.row("access", "open: every client that reaches the broker may do everything; leat user create makes the first user")
@@ -72,7 +72,7 @@ func statusTable(t *table, s api.Status) {
 		t.row("access", "for users only")
 	}
 	t.row("database", fmt.Sprintf("%s on PostgreSQL %s, running since %s",
-		plain(s.Database.Name), s.Database.ServerVersion, cellText(s.Database.StartedAt)))
+		terminalSafe(s.Database.Name), s.Database.ServerVersion, cellText(s.Database.StartedAt)))
 	t.row("database URL", orNone(s.DatabaseURL))
 	t.row("last position", fmt.Sprintf("%d, with partitions up to %d", s.LastPosition, s.PartitionedTo))
 	t.row("settled position", settledText(s))
@@ -90,7 +90,7 @@ func statusTable(t *table, s api.Status) {
 	t.row("configuration", configurationText(s.Configuration))
 	t.row("queue views", viewsText(s))
 	for _, b := range s.Backfills {
-		t.row("backfill", fmt.Sprintf("%s: %d %%, %d of %d positions", plain(b.Name), 100*b.Done/max(b.Total, 1), b.Done, b.Total))
+		t.row("backfill", fmt.Sprintf("%s: %d %%, %d of %d positions", terminalSafe(b.Name), 100*b.Done/max(b.Total, 1), b.Done, b.Total))
 	}
 	t.row("paused or stopped", orNone(strings.Join(s.Paused, ", ")))
 	t.row("open circuits", countText(s.OpenCircuits, "leat circuit list"))
@@ -128,7 +128,7 @@ func settledText(s api.Status) string {
 
 func viewCheckpointText(s api.Status) string {
 	if s.CheckpointAt == nil {
-		return none
+		return emptyCell
 	}
 	return fmt.Sprintf("%d, written %s", s.Checkpoint, cellText(s.CheckpointAt))
 }
@@ -146,7 +146,7 @@ func viewsText(s api.Status) string {
 
 func configurationText(a *api.Applied) string {
 	if a == nil {
-		return none
+		return emptyCell
 	}
 	text := fmt.Sprintf("applied %s by %s", cellText(a.At), orNone(a.Actor))
 	if a.Drift > 0 {
@@ -158,7 +158,7 @@ func configurationText(a *api.Applied) string {
 // countText formats a count of items, with a hint that names the command that lists them.
 func countText(n int64, command string) string {
 	if n == 0 {
-		return none
+		return emptyCell
 	}
 	return fmt.Sprintf("%d: %s shows them", n, command)
 }
@@ -167,17 +167,17 @@ func holderText(h *api.Holder) string {
 	if h == nil {
 		return "held by no session"
 	}
-	return "held by " + plain((*eventstore.Holder)(h).String())
+	return "held by " + terminalSafe((*eventstore.Holder)(h).String())
 }
 
 func tailText(tail api.Tail) string {
 	var text strings.Builder
 	fmt.Fprintf(&text, "%s since %s", tail.Mode, cellText(tail.Since))
 	if tail.Slot != "" {
-		fmt.Fprintf(&text, ": slot %s (%s), %d bytes behind", plain(tail.Slot), tail.Decoder, tail.LagBytes)
+		fmt.Fprintf(&text, ": slot %s (%s), %d bytes behind", terminalSafe(tail.Slot), tail.Decoder, tail.LagBytes)
 	}
 	if tail.Reason != "" {
-		fmt.Fprintf(&text, ": %s", plain(tail.Reason))
+		fmt.Fprintf(&text, ": %s", terminalSafe(tail.Reason))
 	}
 	if tail.Reconnects > 0 {
 		fmt.Fprintf(&text, "; slots lost: %d", tail.Reconnects)
@@ -190,7 +190,7 @@ func taskText(task api.Task) string {
 	case task.StartedAt == nil:
 		return "runs for the first time"
 	case task.Error != "":
-		return fmt.Sprintf("failed %s, last succeeded %s: %s", cellText(task.StartedAt), cellText(task.SucceededAt), plain(task.Error))
+		return fmt.Sprintf("failed %s, last succeeded %s: %s", cellText(task.StartedAt), cellText(task.SucceededAt), terminalSafe(task.Error))
 	default:
 		return fmt.Sprintf("succeeded %s, took %s", cellText(task.SucceededAt), task.TookSeconds.Duration().Round(time.Millisecond))
 	}
@@ -199,7 +199,7 @@ func taskText(task api.Task) string {
 func sessionsText(sessions []api.Sessions) string {
 	texts := make([]string, len(sessions))
 	for i, s := range sessions {
-		texts[i] = fmt.Sprintf("%s %d", plain(s.Application), s.Count)
+		texts[i] = fmt.Sprintf("%s %d", terminalSafe(s.Application), s.Count)
 	}
 	return orNone(strings.Join(texts, ", "))
 }

@@ -7,9 +7,9 @@ import (
 	"os"
 )
 
-// systemd returns a function that sends the readiness notification for Type=notify units. It unsets the socket
+// systemdNotifier returns a function that sends the readiness notification for Type=notify units. It unsets the socket
 // variable, because child processes such as PostgreSQL would otherwise notify too.
-func systemd(log *slog.Logger) func() {
+func systemdNotifier(log *slog.Logger) func() {
 	const variable = "NOTIFY_SOCKET"
 	socket := os.Getenv(variable)
 	_ = os.Unsetenv(variable) // it fails only for an invalid name

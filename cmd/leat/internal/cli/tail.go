@@ -71,7 +71,7 @@ func checkTailFlags(cmd *cobra.Command, config *client.SubscribeConfig, count in
 }
 
 func tail(c *call, config client.SubscribeConfig, count int) error {
-	n := &notes{to: c.cmd.ErrOrStderr()}
+	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	config.FailFast = true
 	config.OnLost = n.lost
 	config.OnSubscribed = func(f api.SubscribedFrame) { n.connected(fmt.Sprintf("at offset %d", f.Next)) }
@@ -79,7 +79,7 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 		if reason == "" {
 			n.say("point %s was resumed", config.Point)
 		} else {
-			n.say("waiting: point %s is paused: %s", config.Point, plain(reason))
+			n.say("waiting: point %s is paused: %s", config.Point, terminalSafe(reason))
 		}
 	}
 	if !c.json {
@@ -130,7 +130,7 @@ func (p printer) appendStreamMessage(text []byte, m *api.StreamMessage) ([]byte,
 	}
 	if !p.json {
 		text = fmt.Appendf(text, "%d  %s  %s  %s", m.Offset, cellText(m.PublishedAt), orNone(m.RoutingKey), wholePayload(m.Content))
-		if headers := headersInLine(m.Content); headers != none {
+		if headers := headersInLine(m.Content); headers != emptyCell {
 			text = append(text, "  "+headers...)
 		}
 		return append(text, '\n'), nil
@@ -154,33 +154,35 @@ func inOneLine(c api.Content) api.Content {
 func wholePayload(c api.Content) string {
 	payload := c.Bytes()
 	if len(payload) == 0 {
-		return none
+		return emptyCell
 	}
 	if !utf8.Valid(payload) {
 		return fmt.Sprintf("(%d bytes)", len(payload))
 	}
-	return plain(string(payload))
+	return terminalSafe(string(payload))
 }
 
-// notes tells people on stderr when the connection is lost, and when it works again.
-type notes struct {
-	to   io.Writer
-	away bool
+// connectionNotices tells people on stderr when the connection is lost, and when it works again.
+type connectionNotices struct {
+	to           io.Writer
+	disconnected bool
 }
 
-func (n *notes) say(format string, args ...any) { fmt.Fprintf(n.to, "leat: "+format+"\n", args...) }
+func (n *connectionNotices) say(format string, args ...any) {
+	fmt.Fprintf(n.to, "leat: "+format+"\n", args...)
+}
 
 // lost reports a lost connection once, and not after each try to connect.
-func (n *notes) lost(err error, _ time.Duration) {
-	if !n.away {
+func (n *connectionNotices) lost(err error, _ time.Duration) {
+	if !n.disconnected {
 		n.say("%v; connecting again", err)
 	}
-	n.away = true
+	n.disconnected = true
 }
 
-func (n *notes) connected(where string) {
-	if n.away {
+func (n *connectionNotices) connected(where string) {
+	if n.disconnected {
 		n.say("connected again, %s", where)
 	}
-	n.away = false
+	n.disconnected = false
 }

@@ -73,7 +73,7 @@ func verbatim(w io.Writer) io.Writer {
 	return unescaped(w)
 }
 
-// suggest returns a command line that can be pasted into a shell.
-func suggest(command, argument string, flags ...string) string {
+// shellCommand returns a command line that can be pasted into a shell.
+func shellCommand(command, argument string, flags ...string) string {
 	return literal.ShellCommand(command, []string{argument}, flags...)
 }

@@ -22,9 +22,9 @@ func TestControlCharactersAreEscaped(t *testing.T) {
 func TestSuggestionsSurviveTheShell(t *testing.T) {
 	t.Parallel()
 	for _, word := range []string{"", "new orders", "a;b", "it's $HOME", "a\u00a0b", "\x1b1'\\\n", "*"} {
-		out, err := exec.CommandContext(t.Context(), "bash", "-c", suggest("printf '[%s]'", word)).Output()
+		out, err := exec.CommandContext(t.Context(), "bash", "-c", shellCommand("printf '[%s]'", word)).Output()
 		require.NoError(t, err)
 		require.Equal(t, "["+word+"]", string(out))
 	}
-	require.Equal(t, "leat peek --key a -- -q", suggest("leat peek", "-q", "--key", "a"))
+	require.Equal(t, "leat peek --key a -- -q", shellCommand("leat peek", "-q", "--key", "a"))
 }

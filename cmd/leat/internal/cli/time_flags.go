@@ -12,18 +12,18 @@ import (
 	"leat/eventstore/literal"
 )
 
-// moment is a flag that takes an absolute time or a relative one, such as 2h for two hours ago.
-type moment struct {
+// timeFlag is a flag that takes an absolute time or a relative one, such as 2h for two hours ago.
+type timeFlag struct {
 	time.Time
 
 	ago time.Duration // relative value, such as 2h ago; 0 if an absolute time was given
 }
 
 // age returns the flag's relative value, such as 2h for two hours ago, or 0 if an absolute time was given.
-func (m *moment) age() time.Duration { return m.ago }
+func (m *timeFlag) age() time.Duration { return m.ago }
 
 // countBack resolves a relative flag value, such as 2h, to the time that long before now.
-func (m *moment) countBack(now time.Time) { m.Time = now.Add(-m.ago) }
+func (m *timeFlag) countBack(now time.Time) { m.Time = now.Add(-m.ago) }
 
 // countBack resolves all time flags that were given as relative values, such as 2h for two hours ago, to absolute
 // times.
@@ -59,7 +59,7 @@ func (c *call) now() (time.Time, error) {
 }
 
 // String is the time, or "" without a value.
-func (m *moment) String() string {
+func (m *timeFlag) String() string {
 	if m.IsZero() {
 		return ""
 	}
@@ -67,7 +67,7 @@ func (m *moment) String() string {
 }
 
 // Set parses the value.
-func (m *moment) Set(text string) error {
+func (m *timeFlag) Set(text string) error {
 	ago, noAge := literal.Duration(strings.TrimSuffix(text, " ago"))
 	if noAge == nil {
 		m.Time, m.ago = time.Now().Add(-ago), ago
@@ -85,16 +85,16 @@ func (m *moment) Set(text string) error {
 }
 
 // Type is the name of the value in --help.
-func (m *moment) Type() string { return "time|age" }
+func (m *timeFlag) Type() string { return "time|age" }
 
-// instant is a flag for a time. Without an offset, it is local.
-type instant struct{ time.Time }
+// timestampFlag is a flag for a time. Without an offset, it is local.
+type timestampFlag struct{ time.Time }
 
 // String is the time, or "" without a value.
-func (i *instant) String() string { return (&moment{Time: i.Time}).String() }
+func (i *timestampFlag) String() string { return (&timeFlag{Time: i.Time}).String() }
 
 // Set parses the value.
-func (i *instant) Set(text string) error {
+func (i *timestampFlag) Set(text string) error {
 	t, err := literal.Time(text, time.Local)
 	if err != nil {
 		return err
@@ -104,10 +104,10 @@ func (i *instant) Set(text string) error {
 }
 
 // Type is the name of the value in --help.
-func (i *instant) Type() string { return "time" }
+func (i *timestampFlag) Type() string { return "time" }
 
 // optional returns the flag's time, or nil if it is not set.
-func (i *instant) optional() *time.Time {
+func (i *timestampFlag) optional() *time.Time {
 	if i.IsZero() {
 		return nil
 	}

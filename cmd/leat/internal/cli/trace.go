@@ -136,15 +136,15 @@ func familyTable(t *table, family api.Lineage) {
 			if run++; i+1 < len(m.Events) && extendsAgain(e, m.Events[i+1]) {
 				continue
 			}
-			text := happened(m, e)
+			text := describeEvent(m, e)
 			if run > 1 {
 				text = fmt.Sprintf("lease extended %d times, until %s", run, cellText(e.DueAt))
 			}
-			t.row(name, e.At, text, where(m, e), orNone(e.Actor), eventReason(e))
+			t.row(name, e.At, text, eventLocation(m, e), orNone(e.Actor), eventReason(e))
 			run = 0
 		}
 		if m.State == "deleted" && m.NextEvents == "" { // a channel's deletion is not among a message's events, so add a final row for it
-			t.row(name, none, "gone with its channel", m.Channel, none, none)
+			t.row(name, emptyCell, "gone with its channel", m.Channel, emptyCell, emptyCell)
 		}
 	}
 	for _, m := range family.Messages {
@@ -160,7 +160,7 @@ func familyTable(t *table, family api.Lineage) {
 	}
 	foreignCausesRow(t, family.OriginMessageID, family.ForeignCauses)
 	for _, step := range family.PointFailures {
-		t.row(fmt.Sprintf("point %s of %s has not processed message %d: %s", step.Point, step.Channel, step.MessageID, plain(step.Error)))
+		t.row(fmt.Sprintf("point %s of %s has not processed message %d: %s", step.Point, step.Channel, step.MessageID, terminalSafe(step.Error)))
 	}
 	for _, m := range family.Messages {
 		lastStack(t, m)
@@ -191,12 +191,12 @@ func stackLine(line string) string {
 	}, strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", "    "))
 }
 
-// where returns the channel of an event. For the event that made the message, it adds the
+// eventLocation returns the channel of an event. For the event that made the message, it adds the
 // routing key.
-func where(m api.LineageMessage, e api.Event) string {
+func eventLocation(m api.LineageMessage, e api.Event) string {
 	begins := e.Kind == string(eventstore.MessagePublished) || e.Kind == string(eventstore.MessageCopied)
 	if begins && m.RoutingKey != "" {
-		return m.Channel + ", key " + plain(m.RoutingKey)
+		return m.Channel + ", key " + terminalSafe(m.RoutingKey)
 	}
 	return m.Channel
 }
@@ -217,21 +217,21 @@ func parseMessageID(text string) (eventstore.MessageID, error) {
 	return eventstore.ParseMessageID(text)
 }
 
-// happened describes an event of a message.
-func happened(m api.LineageMessage, e api.Event) string {
+// describeEvent describes an event of a message.
+func describeEvent(m api.LineageMessage, e api.Event) string {
 	switch eventstore.Kind(e.Kind) {
 	case eventstore.MessagePublished:
 		if m.ParentMessageID != 0 {
-			return fmt.Sprintf("published as correction of %d%s", m.ParentMessageID, times(e))
+			return fmt.Sprintf("published as correction of %d%s", m.ParentMessageID, dueAndExpiryText(e))
 		}
-		return "published" + times(e)
+		return "published" + dueAndExpiryText(e)
 	case eventstore.MessageCopied:
-		return fmt.Sprintf("%s %d%s", copied(m.Cause), m.ParentMessageID, times(e))
+		return fmt.Sprintf("%s %d%s", copyReason(m.Cause), m.ParentMessageID, dueAndExpiryText(e))
 	case eventstore.MessageAltered:
 		if data, _ := dataOf(e); data.Snoozed {
 			return "snoozed until " + cellText(e.DueAt)
 		}
-		return fmt.Sprintf("altered%s, priority %d", times(e), *cmp.Or(e.Priority, new(0)))
+		return fmt.Sprintf("altered%s, priority %d", dueAndExpiryText(e), *cmp.Or(e.Priority, new(0)))
 	case eventstore.MessageDelivered:
 		return "delivered until " + cellText(e.DueAt)
 	case eventstore.MessageExtended:
@@ -245,14 +245,14 @@ func happened(m api.LineageMessage, e api.Event) string {
 	case eventstore.MessageRouted:
 		return routedFor(e)
 	case eventstore.MessageRecovered:
-		return recovered(e) + times(e)
+		return recovered(e) + dueAndExpiryText(e)
 	case eventstore.MessageRedriven:
 		data, _ := dataOf(e)
 		if data.Correction != 0 {
 			return fmt.Sprintf("replaced by correction %d", data.Correction)
 		}
 		to, _ := data.To.(string)
-		return "redriven to " + plain(cmp.Or(to, "another channel")) + times(e)
+		return "redriven to " + terminalSafe(cmp.Or(to, "another channel")) + dueAndExpiryText(e)
 	case eventstore.ChannelAltered:
 		if data, _ := dataOf(e); data.Paused == "" {
 			return "queue resumed"
@@ -269,8 +269,8 @@ func happened(m api.LineageMessage, e api.Event) string {
 	}
 }
 
-// times says when a message is due and when it expires.
-func times(e api.Event) (text string) {
+// dueAndExpiryText says when a message is due and when it expires.
+func dueAndExpiryText(e api.Event) (text string) {
 	if e.DueAt != nil {
 		text += ", due " + cellText(e.DueAt)
 	}
@@ -280,8 +280,8 @@ func times(e api.Event) (text string) {
 	return text
 }
 
-// copied says why a copy was made.
-func copied(cause string) string {
+// copyReason says why a copy was made.
+func copyReason(cause string) string {
 	switch cause {
 	case "deadLetter":
 		return "copied from dead letter"
@@ -337,7 +337,7 @@ func recovered(e api.Event) string {
 func eventReason(e api.Event) string {
 	data, ok := dataOf(e)
 	if !ok {
-		return plain(string(e.Data)) // show raw data if it is from a newer release or describes several messages
+		return terminalSafe(string(e.Data)) // show raw data if it is from a newer release or describes several messages
 	}
 	return reasonText(data.Reason, cmp.Or(data.Detail, data.Paused), data.ErrorClass)
 }
@@ -349,7 +349,7 @@ func messageCommand(c *cli) *cobra.Command {
 	}
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		past.lookAt(c)
+		past.apply(c)
 		id, err := c.messageID()
 		if err != nil {
 			return err
@@ -377,7 +377,7 @@ func messageTable(t *table, m api.StoredMessage) {
 		t.row("caused by", idList(m.CausedBy))
 	}
 	t.row("channel", m.Channel)
-	t.row("routing key", plain(m.RoutingKey))
+	t.row("routing key", terminalSafe(m.RoutingKey))
 	t.row("priority", m.Priority)
 	t.row("state", stateText(m.State, m.Cancelled))
 	t.row("attempts", m.Attempts)

@@ -42,7 +42,7 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait time.
 		}
 		awaited, failure = c.broker.WaitForFlow(c.ctx(), id, wait)
 		if _, ok := errors.AsType[*client.FlowError](failure); ok {
-			failure = &exitError{exitFailed, plain(failure.Error())}
+			failure = &exitError{exitFailed, terminalSafe(failure.Error())}
 		} else if failure != nil {
 			return failure
 		}
@@ -79,7 +79,7 @@ func flowTable(t *table, flow api.Flow) {
 	for _, line := range drawTree(nodes) {
 		m := flow.Messages[line.index]
 		waited, took := between(&m.PublishedAt, cmp.Or(m.DeliveredAt, m.SettledAt)), between(m.DeliveredAt, m.SettledAt)
-		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), sourceText(via(m.Via), m.ParentMessageID, m.CausedBy),
+		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), sourceText(derivationText(m.Via), m.ParentMessageID, m.CausedBy),
 			orNone(m.RoutingKey), orNone(m.Publisher), flowContent(m))
 	}
 	for _, m := range flow.Messages {
@@ -92,12 +92,12 @@ func flowContent(m api.FlowMessage) string {
 	if m.Erased {
 		return "(erased)"
 	}
-	return beginning(cmp.Or(m.Type, m.Preview, none))
+	return beginning(cmp.Or(m.Type, m.Preview, emptyCell))
 }
 
 func between(from, to *time.Time) string {
 	if from == nil || to == nil {
-		return none
+		return emptyCell
 	}
 	d := max(to.Sub(*from), 0)
 	if d >= time.Minute {
@@ -107,22 +107,22 @@ func between(from, to *time.Time) string {
 }
 
 func flowState(m api.FlowMessage) string {
-	state := stateText(cmp.Or(m.State, none), m.Cancelled)
+	state := stateText(cmp.Or(m.State, emptyCell), m.Cancelled)
 	if m.Attempts > 1 {
 		state += fmt.Sprintf(", %d attempts", m.Attempts)
 	}
 	if m.Reason != "" {
-		state += ": " + plain(m.Reason)
+		state += ": " + terminalSafe(m.Reason)
 	}
 	return state
 }
 
-// via says how a message came from its parent.
-func via(how string) string {
+// derivationText says how a message came from its parent.
+func derivationText(how string) string {
 	if how == "correction" {
 		return "correction of"
 	}
-	return copied(how)
+	return copyReason(how)
 }
 
 // sourceText lists a message's parent and all its causes. The tree can show only one of them.
@@ -134,7 +134,7 @@ func sourceText(how string, parent eventstore.MessageID, causes []eventstore.Mes
 	if len(causes) > 0 {
 		parts = append(parts, "caused by "+idList(causes))
 	}
-	return cmp.Or(strings.Join(parts, "; "), none)
+	return cmp.Or(strings.Join(parts, "; "), emptyCell)
 }
 
 func idList(ids []eventstore.MessageID) string {

@@ -77,7 +77,7 @@ func verifyFlowProof(p printer, text []byte, t trust) error {
 	}
 	v, err := proof.Verify(t.keys, t.older)
 	if err != nil {
-		return refuted(fmt.Errorf("the proof is not valid: %w", err))
+		return verificationFailure(fmt.Errorf("the proof is not valid: %w", err))
 	}
 	return p.show(v, func(table *table) {
 		table.row(fmt.Sprintf("the proof of the flow of message %d is valid", v.MessageID))

@@ -95,8 +95,8 @@ func checkTrace(t *testing.T, p *clitest.Process) {
 func TestAboutRanges(t *testing.T) {
 	t.Parallel()
 	e := api.Event{Channel: "q", Ranges: [][2]eventstore.MessageID{{1, 100}, {205, 300}}, Data: json.RawMessage(`{"reason":"circuit_open"}`)}
-	require.Equal(t, "q 1-100 205-300 (circuit_open)", about(e))
-	require.Equal(t, "q", about(api.Event{Channel: "q", Data: json.RawMessage(`{"cause":"link","to":[1,2]}`)}))
+	require.Equal(t, "q 1-100 205-300 (circuit_open)", eventSummary(e))
+	require.Equal(t, "q", eventSummary(api.Event{Channel: "q", Data: json.RawMessage(`{"cause":"link","to":[1,2]}`)}))
 }
 
 // G6: trace also shows the end of a message that was deleted with its channel.

@@ -112,7 +112,7 @@ func flagFault(cmd *cobra.Command, err error) error {
 	}
 	var near []string
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		if !flag.Hidden && (otherFlags[name] == flag.Name || distance(name, flag.Name) <= len(name)/3 ||
+		if !flag.Hidden && (otherFlags[name] == flag.Name || editDistance(name, flag.Name) <= len(name)/3 ||
 			strings.HasSuffix(name, "-"+flag.Name) || slices.Contains(strings.Split(flag.Name, "-"), name)) {
 			near = append(near, "--"+flag.Name)
 		}

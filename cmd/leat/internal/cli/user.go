@@ -93,7 +93,7 @@ func userAlterCommand(c *cli) *cobra.Command {
 	password := flags.Bool("password", false, passwordUsage+"; an empty one removes the password")
 	disable := flags.Bool("disabled", false, "the user can do nothing, until --disabled=false")
 	cmd.RunE = c.remote(func(c *call) error {
-		patch := api.UserPatch{Role: given(cmd, "role", role), Disabled: given(cmd, "disabled", disable)}
+		patch := api.UserPatch{Role: flagIfSet(cmd, "role", role), Disabled: flagIfSet(cmd, "disabled", disable)}
 		if cmd.Flags().Changed("allow") {
 			permissions, err := parseAllow(cmd, *allow)
 			if err != nil {

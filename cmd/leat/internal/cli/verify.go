@@ -81,7 +81,7 @@ func (v *verification) check(cmd *cobra.Command) error {
 	return nil
 }
 
-func (v *verification) online(ctx context.Context, k keeper, p printer) error {
+func (v *verification) online(ctx context.Context, k viewMaintainer, p printer) error {
 	switch {
 	case v.trust != trust{}:
 		c, last, err := verifyCheckpoint(ctx, k, v.trust)
@@ -101,7 +101,7 @@ func (v *verification) online(ctx context.Context, k keeper, p printer) error {
 // refuteCheckpoint returns the error for a signed checkpoint whose root hash matches none of the log's seals (stored
 // hashes). That normally means tampering. If the log has no seals and no older checkpoint was given, it is only
 // reported as unsealed, because release 1.2.0 signed the retained events of such logs.
-func refuteCheckpoint(ctx context.Context, k keeper, t trust) error {
+func refuteCheckpoint(ctx context.Context, k viewMaintainer, t trust) error {
 	page, err := k.VerifyLog(ctx, "", "")
 	switch {
 	case err != nil:
@@ -112,8 +112,8 @@ func refuteCheckpoint(ctx context.Context, k keeper, t trust) error {
 	return errBroken
 }
 
-func verifyViews(ctx context.Context, k keeper, p printer, fromCheckpoint bool, limit int) error {
-	done := spin("verifying")
+func verifyViews(ctx context.Context, k viewMaintainer, p printer, fromCheckpoint bool, limit int) error {
+	done := showSpinner("verifying")
 	result, err := k.Verify(ctx, fromCheckpoint, limit)
 	done()
 	if err != nil {

@@ -18,9 +18,9 @@ import (
 	"leat/queries"
 )
 
-// keeper examines a database, and verifies and rebuilds its queue views. It is a running broker, or this process
+// viewMaintainer examines a database, and verifies and rebuilds its queue views. It is a running broker, or this process
 // with the broker's database.
-type keeper interface {
+type viewMaintainer interface {
 	Verify(ctx context.Context, fromCheckpoint bool, limit int) (api.VerifyResult, error)
 	Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error)
 	Progress(ctx context.Context) (done, total int64, err error)
@@ -30,11 +30,11 @@ type keeper interface {
 	Close()
 }
 
-// remote runs maintenance commands through a broker's HTTP API, instead of directly on the database.
-type remote struct{ *client.Client }
+// remoteMaintainer runs maintenance commands through a broker's HTTP API, instead of directly on the database.
+type remoteMaintainer struct{ *client.Client }
 
 // Progress returns the progress of a rebuild.
-func (r remote) Progress(ctx context.Context) (done, total int64, err error) {
+func (r remoteMaintainer) Progress(ctx context.Context) (done, total int64, err error) {
 	status, err := r.Status(ctx)
 	if err != nil || status.Rebuild == nil {
 		return 0, 0, err
@@ -42,20 +42,20 @@ func (r remote) Progress(ctx context.Context) (done, total int64, err error) {
 	return status.Rebuild.Done, status.Rebuild.Total, nil
 }
 
-// direct runs maintenance commands, such as verify and rebuild, on the database without a broker.
-type direct struct {
+// directMaintainer runs maintenance commands, such as verify and rebuild, on the database without a broker.
+type directMaintainer struct {
 	pool  *pgxpool.Pool
 	views *projections.Views
 }
 
 // Verify compares the log with the live views.
-func (d direct) Verify(ctx context.Context, fromCheckpoint bool, limit int) (api.VerifyResult, error) {
+func (d directMaintainer) Verify(ctx context.Context, fromCheckpoint bool, limit int) (api.VerifyResult, error) {
 	differences, err := d.views.Verify(ctx, fromCheckpoint, limit)
 	return httpapi.Verified(differences), eventstore.FromPg(err)
 }
 
 // Rebuild fills the live views from the log.
-func (d direct) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error) {
+func (d directMaintainer) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error) {
 	began := time.Now()
 	messages, err := d.views.Rebuild(ctx, wait)
 	took := time.Since(began)
@@ -63,7 +63,7 @@ func (d direct) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildRes
 }
 
 // Progress returns the progress of a rebuild.
-func (d direct) Progress(ctx context.Context) (done, total int64, err error) {
+func (d directMaintainer) Progress(ctx context.Context) (done, total int64, err error) {
 	status, err := queries.New(d.pool).Status(ctx)
 	if err != nil || status.ViewsAlive {
 		return 0, 0, err
@@ -72,7 +72,7 @@ func (d direct) Progress(ctx context.Context) (done, total int64, err error) {
 }
 
 // VerifyLog compares a page of the log with its seals (stored hashes).
-func (d direct) VerifyLog(ctx context.Context, cursor, expect string) (api.ChainPage, error) {
+func (d directMaintainer) VerifyLog(ctx context.Context, cursor, expect string) (api.ChainPage, error) {
 	store := eventstore.New(d.pool)
 	var (
 		after  eventstore.ChainPoint
@@ -97,24 +97,24 @@ func (d direct) VerifyLog(ctx context.Context, cursor, expect string) (api.Chain
 }
 
 // Checkpoint returns the last signed checkpoint.
-func (d direct) Checkpoint(ctx context.Context, since int64) (api.LogCheckpoint, error) {
+func (d directMaintainer) Checkpoint(ctx context.Context, since int64) (api.LogCheckpoint, error) {
 	last, err := eventstore.New(d.pool).Checkpoint(ctx, since)
 	return httpapi.CheckpointOf(&last), err
 }
 
 // Examine runs the diagnostic checks on the database.
-func (d direct) Examine(ctx context.Context) (api.Examination, error) {
+func (d directMaintainer) Examine(ctx context.Context) (api.Examination, error) {
 	return server.Examine(ctx, d.pool), nil
 }
 
 // Close closes the connections.
-func (d direct) Close() { d.pool.Close() }
+func (d directMaintainer) Close() { d.pool.Close() }
 
 // onViews adds the --database-url flag to a command, and adapts it to cobra's RunE.
-func (c *cli) onViews(cmd *cobra.Command, do func(ctx context.Context, k keeper, p printer) error) {
+func (c *cli) onViews(cmd *cobra.Command, do func(ctx context.Context, k viewMaintainer, p printer) error) {
 	url := database(cmd, "; without it, the command uses the broker")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		k, err := c.keeper(cmd, *url)
+		k, err := c.viewMaintainer(cmd, *url)
 		if err != nil {
 			return err
 		}
@@ -123,22 +123,22 @@ func (c *cli) onViews(cmd *cobra.Command, do func(ctx context.Context, k keeper,
 	}
 }
 
-// keeper connects directly to the database if a database URL was given, and to the broker otherwise. Flags take
+// viewMaintainer connects directly to the database if a database URL was given, and to the broker otherwise. Flags take
 // precedence over environment variables.
-func (c *cli) keeper(cmd *cobra.Command, url string) (keeper, error) {
+func (c *cli) viewMaintainer(cmd *cobra.Command, url string) (viewMaintainer, error) {
 	askBroker, askDatabase := cmd.Flags().Changed("url"), cmd.Flags().Changed("database-url")
 	if askBroker && askDatabase {
 		return nil, wrongUsage(cmd, "give --url or --database-url, not both")
 	}
 	if url == "" || askBroker || cmd.Flags().Changed("context") && !askDatabase {
 		broker, err := c.connect()
-		return remote{broker}, err
+		return remoteMaintainer{broker}, err
 	}
 	pool, err := server.Connect(cmd.Context(), url)
 	if err != nil {
 		return nil, err
 	}
-	return direct{pool, projections.New(pool, newLogger(os.Stderr, slog.LevelInfo))}, nil
+	return directMaintainer{pool, projections.New(pool, newLogger(os.Stderr, slog.LevelInfo))}, nil
 }
 
 func rebuildCommand(c *cli) *cobra.Command {
@@ -150,8 +150,8 @@ func rebuildCommand(c *cli) *cobra.Command {
 			"The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
 	}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait for open transactions that use the views; then the error names the session")
-	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
-		done := follow(ctx, "rebuilding", k.Progress)
+	c.onViews(cmd, func(ctx context.Context, k viewMaintainer, p printer) error {
+		done := pollProgress(ctx, "rebuilding", k.Progress)
 		result, err := k.Rebuild(ctx, *wait)
 		done()
 		if err != nil {

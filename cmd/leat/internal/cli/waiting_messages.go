@@ -11,7 +11,7 @@ import (
 
 func alterCommand(c *cli) *cobra.Command {
 	var (
-		at       instant
+		at       timestampFlag
 		delay    time.Duration
 		priority int
 	)
@@ -30,7 +30,7 @@ func alterCommand(c *cli) *cobra.Command {
 			return err
 		}
 		patch := api.MessagePatch{
-			DeliverAt: at.optional(), Delay: (*api.Duration)(given(cmd, "delay", &delay)), Priority: given(cmd, "priority", &priority),
+			DeliverAt: at.optional(), Delay: (*api.Duration)(flagIfSet(cmd, "delay", &delay)), Priority: flagIfSet(cmd, "priority", &priority),
 		}
 		if patch == (api.MessagePatch{}) {
 			return wrongUsage(cmd, "nothing to alter: give --deliver-at, --delay or --priority")

@@ -22,15 +22,15 @@ type broker struct {
 	skipped *timeline
 }
 
-// loan holds the URLs of a test's broker.
-type loan struct {
+// brokerURLs holds the URLs of a test's broker.
+type brokerURLs struct {
 	URL         string `json:"url"`
 	DatabaseURL string `json:"databaseUrl"`
 	ControlURL  string `json:"controlUrl"`
 }
 
-// lend runs a broker on a new database for as long as the request lasts.
-func (s *sandbox) lend(w http.ResponseWriter, r *http.Request, configuration []byte) error {
+// serveBroker runs a broker on a new database for as long as the request lasts.
+func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configuration []byte) error {
 	ctx, name := r.Context(), "sandbox_"+strconv.FormatInt(s.last.Add(1), 10)
 	if err := s.createDatabase(ctx, name, template); err != nil {
 		return fmt.Errorf("create a database: %w", err)
@@ -54,7 +54,7 @@ func (s *sandbox) lend(w http.ResponseWriter, r *http.Request, configuration []b
 	defer s.brokers.Delete(name)
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.WriteHeader(http.StatusCreated)
-	if writeLine(w, loan{address, s.databaseURL(name), s.url + "/brokers/" + name}) == nil && http.NewResponseController(w).Flush() == nil {
+	if writeLine(w, brokerURLs{address, s.databaseURL(name), s.url + "/brokers/" + name}) == nil && http.NewResponseController(w).Flush() == nil {
 		b.keepReleasing(ctx, s.Logger)
 	}
 	return nil
@@ -62,7 +62,7 @@ func (s *sandbox) lend(w http.ResponseWriter, r *http.Request, configuration []b
 
 // dropDatabase also ends the sessions that the test has left open.
 func (s *sandbox) dropDatabase(ctx context.Context, name string) {
-	ctx, cancel := context.WithTimeout(ctx, stopWithin)
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	if _, err := s.admin.Exec(ctx, "drop database "+name+" with (force)"); err != nil {
 		s.Logger.Warn("drop the database of a test", "database", name, "error", err)

@@ -32,9 +32,9 @@ type Config struct {
 }
 
 const (
-	stopWithin = 30 * time.Second
-	maxBody    = 32 << 20
-	template   = "sandbox_template"
+	stopTimeout = 30 * time.Second
+	maxBody     = 32 << 20
+	template    = "sandbox_template"
 )
 
 // settings turn off durability, which tests do not need. They also set the search path, whose default would put an
@@ -70,7 +70,7 @@ func Run(ctx context.Context, config Config) (err error) {
 		return fmt.Errorf("start PostgreSQL: %w", err)
 	}
 	defer func() {
-		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopWithin)
+		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
 		err = errors.Join(err, s.postgres.Stop(stopping))
 	}()
@@ -115,7 +115,7 @@ func (s *sandbox) databaseURL(name string) string {
 
 func (s *sandbox) serve(ctx context.Context, listener net.Listener) error {
 	routes := http.NewServeMux()
-	routes.Handle("POST /brokers", handler(s.lend))
+	routes.Handle("POST /brokers", handler(s.serveBroker))
 	routes.Handle("POST /brokers/{name}/{action}", handler(s.control))
 	web := &http.Server{Handler: routes, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	failed := make(chan error, 1)
@@ -126,7 +126,7 @@ func (s *sandbox) serve(ctx context.Context, listener net.Listener) error {
 		return err
 	case <-ctx.Done():
 	}
-	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopWithin)
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
 	return web.Shutdown(stopping) // waits for the brokers, which each run within a request
 }

@@ -14,9 +14,9 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// simultaneous is the gap up to which two due times count as one moment. Messages that a test publishes with the same delay
+// dueTimeTolerance is the gap up to which two due times count as one moment. Messages that a test publishes with the same delay
 // are that close, and would be handled side by side in production too.
-const simultaneous = 10 * time.Second
+const dueTimeTolerance = 10 * time.Second
 
 // timeline has the messages whose delays were skipped, in the order in which they were due, until they have been handled.
 //
@@ -84,7 +84,7 @@ func (b broker) skip(ctx context.Context, by time.Duration) (due int, err error)
 		switch m := &delayed[i]; {
 		case slices.ContainsFunc(t.entries, func(e entry) bool { return e.held && e.MessageID == m.MessageID }):
 		case m.DueAt.Sub(now) <= by:
-			if m.DueAt.Sub(last) > simultaneous {
+			if m.DueAt.Sub(last) > dueTimeTolerance {
 				t.moments, last = t.moments+1, *m.DueAt
 			}
 			t.entries, due = append(t.entries, entry{*m, t.moments, true}), due+1
@@ -99,7 +99,7 @@ func (b broker) skip(ctx context.Context, by time.Duration) (due int, err error)
 
 // keepReleasing makes held messages due when their turn comes, until the context ends.
 func (b broker) keepReleasing(ctx context.Context, log *slog.Logger) {
-	for supervise.Sleep(ctx, pollEvery) {
+	for supervise.Sleep(ctx, pollInterval) {
 		var err error
 		b.skipped.mu.Lock()
 		if slices.ContainsFunc(b.skipped.entries, func(e entry) bool { return e.held }) {

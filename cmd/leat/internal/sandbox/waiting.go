@@ -15,8 +15,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// pollEvery is the pause between two checks of a queue. The broker has no notification for an idle one.
-const pollEvery = 20 * time.Millisecond
+// pollInterval is the pause between two checks of a queue. The broker has no notification for an idle one.
+const pollInterval = 20 * time.Millisecond
 
 // backoff is the state that broker.messages gives to a message that is delayed because it has failed.
 const backoff = "backoff"
@@ -28,7 +28,7 @@ func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) 
 	if err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollEvery) {
+	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollInterval) {
 		held := b.skipped.held() // before the listing, so that a message released meanwhile is in one of the two
 		messages, err := b.messages(ctx, queue, "")
 		if err != nil {
@@ -63,7 +63,7 @@ func (b broker) drainPoint(ctx context.Context, stream, name string, timeout tim
 			_ = setMaxDelay(usual) // fails only if the point or its broker is gone
 		}
 	}()
-	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollEvery) {
+	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollInterval) {
 		p, err := b.Point(ctx, stream, name)
 		switch {
 		case refused(err, domain.PointNotFound) && time.Now().Before(deadline):
@@ -104,10 +104,10 @@ func (b broker) wait(ctx context.Context, id domain.MessageID, timeout time.Dura
 	var before []api.FlowStep
 	for deadline := time.Now().Add(timeout); ; {
 		held := b.skipped.held()
-		flow, err := b.WaitForFlow(ctx, id, 2*pollEvery)
+		flow, err := b.WaitForFlow(ctx, id, 2*pollInterval)
 		if i := slices.IndexFunc(flow.Messages, func(m api.FlowMessage) bool { return held[m.MessageID] }); err == nil && i >= 0 {
 			err = fmt.Errorf("message %d in %s waits for skipped messages that were due before it", flow.Messages[i].MessageID, flow.Messages[i].Channel)
-			supervise.Sleep(ctx, pollEvery)
+			supervise.Sleep(ctx, pollInterval)
 		} else if flow.Outcome != api.FlowPending {
 			return err
 		}

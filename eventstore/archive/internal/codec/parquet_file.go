@@ -89,7 +89,7 @@ func (w *parquetWriter) add(line []byte) error {
 	if len(w.rows) < batchRows && w.bytes < batchBytes {
 		return nil
 	}
-	return w.pass()
+	return w.flushRows()
 }
 
 func (w *parquetWriter) lineOf(e *wire.Event) []byte {
@@ -97,9 +97,9 @@ func (w *parquetWriter) lineOf(e *wire.Event) []byte {
 	return w.line
 }
 
-// pass flushes the buffered rows to the Parquet writer, and ends the row group if it is large enough.
-func (w *parquetWriter) pass() error {
-	return guarded(func() error {
+// flushRows flushes the buffered rows to the Parquet writer, and ends the row group if it is large enough.
+func (w *parquetWriter) flushRows() error {
+	return recoverPanic(func() error {
 		if _, err := w.table.WriteRows(w.rows); err != nil {
 			return err
 		}
@@ -116,15 +116,15 @@ func (w *parquetWriter) pass() error {
 
 // Close writes the end of the file.
 func (w *parquetWriter) Close() error {
-	if err := w.pass(); err != nil {
+	if err := w.flushRows(); err != nil {
 		return err
 	}
-	return guarded(func() error {
+	return recoverPanic(func() error {
 		if err := w.table.Flush(); err != nil {
 			return err
 		}
 		w.out.holding = true
-		return errors.Join(w.table.Close(), w.out.pass())
+		return errors.Join(w.table.Close(), w.out.flushWithoutIndex())
 	})
 }
 
@@ -166,7 +166,7 @@ func readGroup(group parquet.RowGroup, visit func(e *wire.Event, line []byte) er
 
 // readRows reads at least one row, or returns an error.
 func readRows(from parquet.RowReader, rows []parquet.Row) (n int, err error) {
-	err = guarded(func() (err error) {
+	err = recoverPanic(func() (err error) {
 		n, err = from.ReadRows(rows)
 		return err
 	})
@@ -179,8 +179,8 @@ func readRows(from parquet.RowReader, rows []parquet.Row) (n int, err error) {
 	return 0, err
 }
 
-// guarded turns a panic of the library into an error.
-func guarded(do func() error) (err error) {
+// recoverPanic turns a panic of the library into an error.
+func recoverPanic(do func() error) (err error) {
 	defer func() {
 		if fault := recover(); fault != nil {
 			err = fmt.Errorf("parquet: %v", fault)
@@ -206,10 +206,10 @@ func (h *footerHolder) Write(data []byte) (int, error) {
 	return n, err
 }
 
-// pass writes the buffered data without the page index. The library always writes that index, and marks columns without
+// flushWithoutIndex writes the buffered data without the page index. The library always writes that index, and marks columns without
 // min/max statistics as empty in it, which would make readers skip pages with matching rows. Row groups are small and
 // have their own statistics, so the index is not needed.
-func (h *footerHolder) pass() error {
+func (h *footerHolder) flushWithoutIndex() error {
 	const tail = 8 // the footer's size, and the magic number PAR1
 	data := h.held.Bytes()
 	if len(data) < tail {
@@ -249,7 +249,7 @@ func (h *footerHolder) pass() error {
 
 // openFooter reads only the footer of a Parquet file.
 func openFooter(file io.ReaderAt, size int64) (table *parquet.File, err error) {
-	err = guarded(func() (err error) {
+	err = recoverPanic(func() (err error) {
 		table, err = parquet.OpenFile(file, size, parquet.ReadBufferSize(64<<10),
 			parquet.SkipMagicBytes(true), parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
 		return err
@@ -286,7 +286,7 @@ func (parquetCodec) Open(file io.ReaderAt, size int64, n int, _ *Chunk) (r Chunk
 	if err != nil {
 		return nil, err
 	}
-	err = guarded(func() error {
+	err = recoverPanic(func() error {
 		group := table.RowGroups()[n]
 		r = &groupReader{rows: group.Rows(), size: group.NumRows(), buffer: make([]parquet.Row, batchRows)}
 		return nil
@@ -305,7 +305,7 @@ func (r *groupReader) SkipTo(n int64) error {
 		return nil
 	}
 	r.passed, r.left = n, nil
-	return guarded(func() error { return r.rows.SeekToRow(n) })
+	return recoverPanic(func() error { return r.rows.SeekToRow(n) })
 }
 
 func (r *groupReader) Next() (*wire.Event, error) {
@@ -324,4 +324,4 @@ func (r *groupReader) Next() (*wire.Event, error) {
 	return eventOf(row)
 }
 
-func (r *groupReader) Close() { _ = guarded(r.rows.Close) } // the error is irrelevant for an in-memory reader
+func (r *groupReader) Close() { _ = recoverPanic(r.rows.Close) } // the error is irrelevant for an in-memory reader

@@ -109,7 +109,7 @@ func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *Erasure
 	if left, err = w.EraseClosed(ctx, log, Targets(plan), &plan.selection); err != nil {
 		return left, err
 	}
-	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.vacant(id) })
+	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.isUnused(id) })
 	if w.Manifest.Last() >= plan.match.dropped { // after a restore, the log has other messages at the same offsets
 		left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
 	}
@@ -134,9 +134,9 @@ type logMatch struct {
 	skipped [][2]eventstore.Position // position ranges that restores have skipped
 }
 
-// vacant reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
+// isUnused reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
 // another message.
-func (m *logMatch) vacant(id eventstore.MessageID) bool {
+func (m *logMatch) isUnused(id eventstore.MessageID) bool {
 	p := eventstore.Position(id)
 	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
 }
@@ -166,7 +166,7 @@ func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
 	}
 	plan.match.skipped = missing.Undone
 	for _, m := range lost {
-		m.Lost, m.Foreign = true, m.Foreign || !plan.match.vacant(m.MessageID)
+		m.Lost, m.Foreign = true, m.Foreign || !plan.match.isUnused(m.MessageID)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func (w *Session) planDropped(
 	if len(w.Manifest.Files) == 0 || dropped < w.Manifest.Files[0].From {
 		return left, nil
 	}
-	s := &study{recorded: x, selection: selection, ids: ids, blocks: map[lookup.Fragment]bool{}}
+	s := &relatedSearch{recorded: x, selection: selection, ids: ids, blocks: map[lookup.Fragment]bool{}}
 	if r != nil {
 		s.residues = r.Residues
 	}
@@ -63,10 +63,10 @@ func (w *Session) planDropped(
 	return left, nil
 }
 
-// study searches an archive for data related to the messages being erased. It feeds the relevant blocks of events to an
+// relatedSearch searches an archive for data related to the messages being erased. It feeds the relevant blocks of events to an
 // erasure.Subject, in log order. A finding can make other blocks relevant, including earlier ones, so it repeats until
 // no blocks are added.
-type study struct {
+type relatedSearch struct {
 	recorded  *erasures
 	selection erasure.Selection
 	ids       []eventstore.MessageID // in ascending order
@@ -82,7 +82,7 @@ type study struct {
 	batched  []eventstore.MessageID // origin IDs of copies that share their stored headers with a message being erased
 }
 
-func (s *study) run(archive *lookup.Snapshot) error {
+func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 	for position, edits := range s.recorded.edits { // schedule data that the log has erased must also be erased everywhere else
 		if slices.ContainsFunc(edits, func(d *erasure.Edit) bool { return d.Op == erasure.OpData }) {
 			if err := lookup.AddBlocks(archive, lookup.Search{Low: position, High: position, May: func(*index.Keys) bool { return true }}, s.blocks); err != nil {
@@ -95,7 +95,7 @@ func (s *study) run(archive *lookup.Snapshot) error {
 	if err := lookup.AddBlocks(archive, lookup.Search{Low: first, High: archive.Last, May: arrivals}, s.blocks); err != nil {
 		return err
 	}
-	if err := s.pass(archive); err != nil {
+	if err := s.replay(archive); err != nil {
 		return err
 	}
 	if err := s.holdKeys(archive); err != nil {
@@ -103,17 +103,17 @@ func (s *study) run(archive *lookup.Snapshot) error {
 	}
 	for {
 		known := len(s.blocks)
-		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.wants()}, s.blocks); err != nil || len(s.blocks) == known {
+		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.fileFilter()}, s.blocks); err != nil || len(s.blocks) == known {
 			return err
 		}
-		if err := s.pass(archive); err != nil {
+		if err := s.replay(archive); err != nil {
 			return err
 		}
 	}
 }
 
-// wants returns a filter for the files and blocks that may be relevant, given what the last pass found.
-func (s *study) wants() func(*index.Keys) bool {
+// fileFilter returns a filter for the files and blocks that may be relevant, given what the last pass found.
+func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 	named, streams := slices.Clone(s.batched), map[string]bool{}
 	for _, m := range s.Messages() {
 		if named = append(named, m.ID); s.produced[m.Channel] { // matching messages to producers requires all of the stream's messages in order
@@ -128,9 +128,9 @@ func (s *study) wants() func(*index.Keys) bool {
 	}
 }
 
-// pass replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
+// replay replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
 // to erase.
-func (s *study) pass(archive *lookup.Snapshot) error {
+func (s *relatedSearch) replay(archive *lookup.Snapshot) error {
 	s.Subject, s.requests, s.produced, s.claims, s.batched = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
 	s.Add(s.ids...)
 	for _, r := range s.residues {
@@ -143,7 +143,7 @@ func (s *study) pass(archive *lookup.Snapshot) error {
 	return lookup.EachIn(archive, s.blocks, s.learn)
 }
 
-func (s *study) learn(e *wire.Event, limited bool) error {
+func (s *relatedSearch) learn(e *wire.Event, limited bool) error {
 	switch kind := eventstore.Kind(e.Kind); kind {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
 		id := eventstore.MessageID(e.Position)
@@ -181,7 +181,7 @@ func (s *study) learn(e *wire.Event, limited bool) error {
 
 // holdKeys preserves the routing keys that other messages still use. It stops at the first such message, so a common
 // key is cheap.
-func (s *study) holdKeys(archive *lookup.Snapshot) error {
+func (s *relatedSearch) holdKeys(archive *lookup.Snapshot) error {
 	open := s.Keys()
 	var terms []index.Term // nil: must be recomputed
 	may := func(k *index.Keys) bool {

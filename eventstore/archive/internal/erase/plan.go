@@ -48,8 +48,8 @@ func (r *Selection) erasure() erasure.Selection {
 	return selection
 }
 
-// chooses reports whether a channel and routing key match the selection. It does not check headers.
-func (r *Selection) chooses(channel, key string) bool {
+// matchesKey reports whether a channel and routing key match the selection. It does not check headers.
+func (r *Selection) matchesKey(channel, key string) bool {
 	return r.MessageIDs == nil && (r.Channel == "" || channel == r.Channel) && (r.RoutingKey == nil || key == *r.RoutingKey)
 }
 
@@ -117,8 +117,8 @@ func Targets(plan *ErasurePlan) (ids []eventstore.MessageID) {
 	return ids
 }
 
-// reaches reports whether the plan covers a message, directly or through a related one, even if it is already erased.
-func (plan *ErasurePlan) reaches(id eventstore.MessageID) bool {
+// includes reports whether the plan covers a message, directly or through a related one, even if it is already erased.
+func (plan *ErasurePlan) includes(id eventstore.MessageID) bool {
 	_, found := slices.BinarySearch(plan.reached, id)
 	return found
 }
@@ -175,7 +175,7 @@ func (p *planner) search(r *Selection, low, high eventstore.Position) (origins [
 			return true, nil
 		}
 		for i, key := range erasure.KeysOf(e) {
-			if _, named := slices.BinarySearch(ids, e.Messages[i]); i >= len(all) || !named && !r.chooses(e.Channel, key) {
+			if _, named := slices.BinarySearch(ids, e.Messages[i]); i >= len(all) || !named && !r.matchesKey(e.Channel, key) {
 				continue
 			}
 			origin := e

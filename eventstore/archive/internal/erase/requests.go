@@ -221,7 +221,7 @@ func (b *batch) apply(ctx context.Context, requests []*Request) error {
 			return fmt.Errorf("the log has not recorded the erasure of message %d", r.planned[i])
 		}
 		ids := slices.DeleteFunc(slices.Clone(rest), func(id eventstore.MessageID) bool {
-			return r.plan == nil && handled[id] || r.plan != nil && !r.plan.reaches(id)
+			return r.plan == nil && handled[id] || r.plan != nil && !r.plan.includes(id)
 		})
 		ids = slices.Compact(slices.Sorted(slices.Values(append(ids, r.planned...))))
 		if len(ids) == 0 && len(requests) > 0 && !slices.Contains(requests, r) {
@@ -306,5 +306,5 @@ func (r *Request) spans(e *wire.Event) bool {
 
 // owns reports whether a message.erased event may belong to the request.
 func (r *Request) owns(e *wire.Event) bool {
-	return r.spans(e) || r.plan != nil && slices.ContainsFunc(e.Messages, r.plan.reaches)
+	return r.spans(e) || r.plan != nil && slices.ContainsFunc(e.Messages, r.plan.includes)
 }

@@ -151,7 +151,7 @@ func MayTrace(t erasure.Traces) func(*Keys) bool {
 const (
 	blockSpans = 64
 	fileSpans  = 32
-	leastGap   = 64
+	minGap     = 64
 )
 
 // ChannelKey returns the hash of a channel's name.
@@ -247,7 +247,7 @@ func (k *Keys) shrink(most int) {
 type Spans [][2]int64
 
 func (s *Spans) add(low, high int64) {
-	if n := len(*s) - 1; n >= 0 && low >= (*s)[n][0] && low-(*s)[n][1] <= leastGap {
+	if n := len(*s) - 1; n >= 0 && low >= (*s)[n][0] && low-(*s)[n][1] <= minGap {
 		(*s)[n][1] = max((*s)[n][1], high)
 	} else {
 		*s = append(*s, [2]int64{low, high})
@@ -257,7 +257,7 @@ func (s *Spans) add(low, high int64) {
 // shrink sorts the ranges, and closes the smallest gaps until there are few enough.
 func (s *Spans) shrink(most int) {
 	slices.SortFunc(*s, func(a, b [2]int64) int { return cmp.Compare(a[0], b[0]) })
-	s.join(leastGap)
+	s.join(minGap)
 	if len(*s) <= most {
 		return
 	}

@@ -171,7 +171,7 @@ func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error
 			return fmt.Errorf("the log gave %d events, and %d were sealed", f.Events, events)
 		}
 		if f.Format == codec.Parquet {
-			if err := proof(file, eventstore.Digest(text.Sum(nil))); err != nil {
+			if err := verifyParquet(file, eventstore.Digest(text.Sum(nil))); err != nil {
 				return err
 			}
 		}
@@ -179,9 +179,9 @@ func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error
 	})
 }
 
-// proof reads a new Parquet file back, and checks that it yields the same lines. The log may be dropped afterwards, so
+// verifyParquet reads a new Parquet file back, and checks that it yields the same lines. The log may be dropped afterwards, so
 // a bug in the Parquet library must not go unnoticed.
-func proof(file *os.File, lines eventstore.Digest) error {
+func verifyParquet(file *os.File, lines eventstore.Digest) error {
 	table, err := storage.Local(file)
 	if err != nil {
 		return err

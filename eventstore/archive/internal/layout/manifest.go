@@ -167,14 +167,14 @@ func (f *File) WantedName() string {
 // Remove deletes the file and its sidecar files.
 func (f *File) Remove(dir storage.Store) error {
 	err := dir.Remove(f.Name)
-	for _, extension := range companions {
+	for _, extension := range sidecarExtensions {
 		err = errors.Join(err, dir.Remove(f.Name+extension))
 	}
 	return err
 }
 
-// companions lists the extensions of an event file's sidecar files, which share its base name.
-var companions = []string{treeExtension, indexExtension}
+// sidecarExtensions lists the extensions of an event file's sidecar files, which share its base name.
+var sidecarExtensions = []string{treeExtension, indexExtension}
 
 // The format of File.Writer, the ID of the run that wrote a file.
 const (
@@ -213,7 +213,7 @@ func (m *Manifest) Leftovers(sizes map[string]int64) (left []string) {
 	}
 	for name := range sizes {
 		owner := name
-		for _, extension := range companions {
+		for _, extension := range sidecarExtensions {
 			owner = strings.TrimSuffix(owner, extension)
 		}
 		if listed[owner] {

@@ -49,8 +49,8 @@ type Channel struct {
 	First    eventstore.Position
 }
 
-// clues holds the fields of event data from which channel IDs can be inferred.
-type clues struct {
+// channelHints holds the fields of event data from which channel IDs can be inferred.
+type channelHints struct {
 	ID       eventstore.ChannelID `json:"id"`
 	SourceID eventstore.ChannelID `json:"source_id"`
 	TargetID eventstore.ChannelID `json:"target_id"`
@@ -101,12 +101,12 @@ func aboutMessages(line []byte) bool {
 func (s *Survey) note(e *wire.Event, begin eventstore.Position) error {
 	kind := eventstore.Kind(e.Kind)
 	s.First = cmp.Or(s.First, e.Position)
-	own := s.named(e.Channel, e.Position, kind == eventstore.ChannelDeclared)
+	own := s.channelByName(e.Channel, e.Position, kind == eventstore.ChannelDeclared)
 	subject, _, _ := strings.Cut(e.Kind, ".")
 	if len(e.Data) == 0 || kind != eventstore.LogRestored && !slices.Contains([]string{"channel", "link", "relay", "catalog"}, subject) {
 		return nil
 	}
-	var data clues
+	var data channelHints
 	if err := json.Unmarshal(e.Data, &data); err != nil {
 		return fmt.Errorf("read the event at position %d: %w", e.Position, err)
 	}
@@ -118,7 +118,7 @@ func (s *Survey) note(e *wire.Event, begin eventstore.Position) error {
 		}
 		s.Format = cmp.Or(s.Format, 2)
 	case subject == "link":
-		own.ID, s.named(data.Target, e.Position, false).ID = data.SourceID, data.TargetID
+		own.ID, s.channelByName(data.Target, e.Position, false).ID = data.SourceID, data.TargetID
 	case kind == eventstore.RelayDeclared:
 		s.relays[data.Relay] = own
 	case subject == "relay": // a relay stays bound to a deleted channel, except in storage format 1, which binds by name
@@ -134,8 +134,8 @@ func (s *Survey) note(e *wire.Event, begin eventstore.Position) error {
 	return nil
 }
 
-// named returns the latest channel with the given name. It adds a new one if the name is unknown or declared is true.
-func (s *Survey) named(name string, position eventstore.Position, declared bool) *Channel {
+// channelByName returns the latest channel with the given name. It adds a new one if the name is unknown or declared is true.
+func (s *Survey) channelByName(name string, position eventstore.Position, declared bool) *Channel {
 	lives := s.byName[name]
 	if !declared && len(lives) > 0 {
 		return lives[len(lives)-1]
@@ -160,20 +160,20 @@ func (s *Survey) noteSnapshot(page []byte, begin, position eventstore.Position) 
 		return fmt.Errorf("read the snapshot at position %d: %w", position, err)
 	}
 	for _, row := range rows {
-		s.named(row.Name, position, false)
+		s.channelByName(row.Name, position, false)
 		if row.Epoch < s.keptBelow && !slices.ContainsFunc(s.earlier[row.Name], func(c *Channel) bool { return c.ID == row.ID }) {
 			s.earlier[row.Name] = append(s.earlier[row.Name], &Channel{Name: row.Name, ID: row.ID, Declared: row.Epoch})
 		}
 		// Of the channels that had this name before the archive begins, the archived events belong to the last.
-		if c := s.at(row.Name, row.Epoch); c.Declared == row.Epoch || c.Declared == 0 && row.Epoch < begin {
+		if c := s.channelAt(row.Name, row.Epoch); c.Declared == row.Epoch || c.Declared == 0 && row.Epoch < begin {
 			c.ID = max(c.ID, row.ID)
 		}
 	}
 	return nil
 }
 
-// at returns the channel that had a name at a position, or nil if the name is unknown.
-func (s *Survey) at(name string, position eventstore.Position) *Channel {
+// channelAt returns the channel that had a name at a position, or nil if the name is unknown.
+func (s *Survey) channelAt(name string, position eventstore.Position) *Channel {
 	lives := s.byName[name]
 	if len(lives) == 0 {
 		return nil
@@ -206,7 +206,7 @@ func (s *Survey) ChannelOf(e *wire.Event) *Channel {
 			life = c
 		}
 	}
-	return cmp.Or(s.strays[e.Position], life, s.at(e.Channel, position))
+	return cmp.Or(s.strays[e.Position], life, s.channelAt(e.Channel, position))
 }
 
 // Guess assigns IDs to the channels that no event identifies, as the ID sequence would have done.

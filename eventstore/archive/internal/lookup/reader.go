@@ -47,9 +47,9 @@ type Reader struct {
 	indexed atomic.Int64 // number of blocks in the cached indexes
 	erasing bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
 
-	blocks recent[[]*wire.Event]
-	chunks recent[codec.Pieces]
-	trees  recent[[]tree.Stored]
+	blocks lruCache[[]*wire.Event]
+	chunks lruCache[codec.Pieces]
+	trees  lruCache[[]tree.Stored]
 
 	mu       sync.Mutex // held while the manifest is read
 	manifest layout.Manifest
@@ -212,8 +212,8 @@ func (s countingStore) ReadFile(name string) ([]byte, error) {
 	return data, err
 }
 
-// recent is a size-limited LRU cache. It is safe for concurrent use.
-type recent[T any] struct {
+// lruCache is a size-limited LRU cache. It is safe for concurrent use.
+type lruCache[T any] struct {
 	mu      sync.Mutex
 	entries []entry[T]
 	bytes   int
@@ -225,7 +225,7 @@ type entry[T any] struct {
 	bytes int
 }
 
-func (r *recent[T]) get(key Fragment) (value T, found bool) {
+func (r *lruCache[T]) get(key Fragment) (value T, found bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, e := range slices.Backward(r.entries) {
@@ -237,7 +237,7 @@ func (r *recent[T]) get(key Fragment) (value T, found bool) {
 	return value, false
 }
 
-func (r *recent[T]) put(key Fragment, value T, size, most int) {
+func (r *lruCache[T]) put(key Fragment, value T, size, most int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for r.bytes += size; r.bytes > most && len(r.entries) > 0; r.entries = slices.Delete(r.entries, 0, 1) {
@@ -246,7 +246,7 @@ func (r *recent[T]) put(key Fragment, value T, size, most int) {
 	r.entries = append(r.entries, entry[T]{key, value, size})
 }
 
-func (r *recent[T]) clear() {
+func (r *lruCache[T]) clear() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.entries, r.bytes = nil, 0

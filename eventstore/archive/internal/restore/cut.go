@@ -74,9 +74,9 @@ where e.position > $1 and e.position <= $2
 const anyEventSQL = `-- archive.anyEvent
 select exists (select from leat.events e where e.position <= $1)`
 
-// cut truncates the restored log at the requested position or time, moving back if necessary so that no command's
+// truncateLog truncates the restored log at the requested position or time, moving back if necessary so that no command's
 // events are split. This also applies at the end of the archive, which may fall in the middle of a command.
-func (r *Restore) cut(ctx context.Context, tx pgx.Tx) error {
+func (r *Restore) truncateLog(ctx context.Context, tx pgx.Tx) error {
 	end := r.manifest.Last()
 	wanted := min(cmp.Or(r.config.Until, end), end)
 	if !r.config.UntilTime.IsZero() {
@@ -177,8 +177,8 @@ select exists (
     select from leat.events e
     where e.kind = 'catalog.snapshot' and leat_core.is_rare(e.kind, e.data) and (e.data ->> 'as_of')::bigint >= $1::bigint - 1)`
 
-// anchor records the initial state for a restored log that does not begin at position 1.
-func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
+// recordBaseState records the initial state for a restored log that does not begin at position 1.
+func (r *Restore) recordBaseState(ctx context.Context, tx pgx.Tx) error {
 	from := r.result.From
 	if from == 1 {
 		return nil

@@ -169,7 +169,7 @@ func (r *Restore) settle(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, `alter table leat.events disable trigger append_only; analyze leat.events`); err != nil {
 		return err
 	}
-	for _, part := range []func(context.Context, pgx.Tx) error{r.loadTree, r.verify, r.cut, r.anchor, r.openGaps} {
+	for _, part := range []func(context.Context, pgx.Tx) error{r.loadTree, r.verify, r.truncateLog, r.recordBaseState, r.openGaps} {
 		if err := part(ctx, tx); err != nil {
 			return err
 		}

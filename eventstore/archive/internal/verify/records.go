@@ -12,15 +12,15 @@ import (
 
 // records collects an archive's bookkeeping events: rewrites, archived ranges, retention and restores.
 type records struct {
-	chain    eventstore.OfflineChain
-	erasures tree.Erasures
-	recorded map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
-	archived map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
-	noted    map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
-	drops    map[eventstore.Position]drop
-	dropped  eventstore.Position      // the end of what retention has dropped
-	restored eventstore.Position      // the last log.restored event
-	Missing  [][2]eventstore.Position // what restores have gone on without
+	chain         eventstore.OfflineChain
+	erasures      tree.Erasures
+	recorded      map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
+	archived      map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
+	rewrittenEnds map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
+	drops         map[eventstore.Position]drop
+	dropped       eventstore.Position      // the end of what retention has dropped
+	restored      eventstore.Position      // the last log.restored event
+	Missing       [][2]eventstore.Position // what restores have gone on without
 }
 
 // drop is the data of a log.dropped event.
@@ -32,7 +32,7 @@ type drop struct {
 func newRecords() records {
 	return records{
 		recorded: map[tree.Rewrite]bool{}, archived: map[eventstore.Digest]eventstore.ArchivedRange{},
-		noted: map[eventstore.Position]bool{}, drops: map[eventstore.Position]drop{},
+		rewrittenEnds: map[eventstore.Position]bool{}, drops: map[eventstore.Position]drop{},
 	}
 }
 
@@ -41,7 +41,7 @@ func (r *records) note(e *wire.Event) (err error) {
 	case eventstore.LogArchived:
 		var file eventstore.ArchivedRange
 		err = json.Unmarshal(e.Data, &file)
-		r.archived[file.SHA256], r.noted[file.To] = file, r.noted[file.To] || file.Erased > 0
+		r.archived[file.SHA256], r.rewrittenEnds[file.To] = file, r.rewrittenEnds[file.To] || file.Erased > 0
 	case eventstore.LogResealed:
 		var data tree.Resealed
 		err = json.Unmarshal(e.Data, &data)
@@ -111,7 +111,7 @@ func (v *Verifier) checkClaims(context.Context) error {
 			switch {
 			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
 			case c.Position < v.damagedTo: // the erasure's events may be in a damaged file
-			case (accounted || c.Marker == 0) && f.Kept() && f.Erased > 0 && !v.noted[f.To]:
+			case (accounted || c.Marker == 0) && f.Kept() && f.Erased > 0 && !v.rewrittenEnds[f.To]:
 				v.unproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
 			case accounted:
 				v.Doubt = c.Position

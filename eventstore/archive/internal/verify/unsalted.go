@@ -183,7 +183,7 @@ func (k *keptCheck) compare(to eventstore.Position) error {
 		case int64(len(k.rows)) != block.Events:
 			return k.changed(i, "it has %d events up to position %d, but retention has kept %d", len(k.rows), block.To, block.Events)
 		case k.erased && noted, k.chain.MatchesKept(block, k.rows, k.leaves):
-		case k.erased && f.Erased > 0 && !k.noted[f.To]:
+		case k.erased && f.Erased > 0 && !k.rewrittenEnds[f.To]:
 			k.unproven(f)
 		default:
 			return k.changed(i, "the events up to position %d are not those that retention has kept", block.To)

@@ -66,11 +66,11 @@ type Verifier struct {
 
 	damagedTo eventstore.Position // the end of the last damaged file so far
 
-	last     tree.Stored         // the last Merkle tree segment read so far
-	treeFrom eventstore.Position // where the Merkle tree starts; older releases sealed the events before it
-	unsigned int                 // index of the first file with events after the last trusted checkpoint
-	signed   bool                // the last Merkle segment has a checkpoint signed by a trusted key
-	met      bool                // the Merkle tree has reached the size of VerifyConfig.Checkpoint
+	last              tree.Stored         // the last Merkle tree segment read so far
+	treeFrom          eventstore.Position // where the Merkle tree starts; older releases sealed the events before it
+	unsigned          int                 // index of the first file with events after the last trusted checkpoint
+	signed            bool                // the last Merkle segment has a checkpoint signed by a trusted key
+	reachedCheckpoint bool                // the Merkle tree has reached the size of VerifyConfig.Checkpoint
 
 	unsalted map[int]bool         // files with events that the Merkle tree does not cover
 	claims   map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
@@ -223,9 +223,9 @@ func (v *Verifier) segment(i int, s *tree.Segment) error {
 	if v.last.To < v.damagedTo { // continue from the hashes that the segment has of the tree before it
 		v.last.Size = s.First
 		v.last.Root, _ = s.RootAt(s.First) // Follows reports an error
-		v.met = v.met || v.Checkpoint != nil && v.Checkpoint.Size < s.First
+		v.reachedCheckpoint = v.reachedCheckpoint || v.Checkpoint != nil && v.Checkpoint.Size < s.First
 	}
-	given, due := eventstore.Digest{}, v.Checkpoint != nil && !v.met && v.Checkpoint.Size <= s.Size
+	given, due := eventstore.Digest{}, v.Checkpoint != nil && !v.reachedCheckpoint && v.Checkpoint.Size <= s.Size
 	if due {
 		given, _ = s.RootAt(v.Checkpoint.Size) // must run before Verify discards the leaf hashes
 	}
@@ -236,7 +236,7 @@ func (v *Verifier) segment(i int, s *tree.Segment) error {
 	if !s.Follows(&v.last) {
 		return fmt.Errorf("%s was changed: the events after position %d do not continue the tree", v.suspects(i), v.last.To)
 	}
-	if v.met = v.met || due; due && given != v.Checkpoint.Root {
+	if v.reachedCheckpoint = v.reachedCheckpoint || due; due && given != v.Checkpoint.Root {
 		first := v.manifest.Files[0].Name
 		return fmt.Errorf("the archive differs from the given checkpoint, in a file from %s to %s: it was changed, or belongs to another log", first, v.manifest.Files[i].Name)
 	}
@@ -273,7 +273,7 @@ func (v *Verifier) checkEnd(context.Context) error {
 	case v.damagedTo == v.Result.To:
 	case v.Keys != nil && (!v.signed || v.last.To != v.Result.To):
 		return fmt.Errorf("no checkpoint that is signed with this key covers %s", v.suspects(end))
-	case v.Checkpoint != nil && !v.met:
+	case v.Checkpoint != nil && !v.reachedCheckpoint:
 		return fmt.Errorf("the archive ends with %s after %d events, but the given checkpoint has %d: files were removed, or it is newer than the archive",
 			v.manifest.Files[end].Name, v.last.Size, v.Checkpoint.Size)
 	}
