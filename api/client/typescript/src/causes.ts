@@ -18,19 +18,25 @@ interface Handling {
   log?: string
 }
 
-interface Storage {
-  run<R>(store: Handling | undefined, call: () => R): R
-  getStore(): Handling | undefined
+interface Storage<T> {
+  run<R>(store: T | undefined, call: () => R): R
+  getStore(): T | undefined
 }
 
 interface Runtime {
-  process?: { getBuiltinModule?(name: string): { AsyncLocalStorage: new () => Storage } }
+  process?: { getBuiltinModule?(name: string): { AsyncLocalStorage: new <T>() => Storage<T> } }
 }
 
 // Load async_hooks at run time, because a static import would break browser bundles. Browsers have no
 // AsyncLocalStorage, so there the message being handled is not automatically recorded as the cause of a publish.
 const hooks = (globalThis as unknown as Runtime).process?.getBuiltinModule?.('node:async_hooks')
-const storage = hooks && new hooks.AsyncLocalStorage()
+
+/** Returns a new AsyncLocalStorage, if the runtime has them. */
+export function asyncStorage<T>(): Storage<T> | undefined {
+  return hooks && new hooks.AsyncLocalStorage<T>()
+}
+
+const storage = asyncStorage<Handling>()
 
 /** Calls the handler of a message, which is meanwhile the automatic cause of what the handler publishes. */
 export async function handling(

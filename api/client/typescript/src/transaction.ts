@@ -1,5 +1,6 @@
 // A transaction of node-postgres that the client shares with the application's code. The inbox and the projector use it.
 
+import { asyncStorage } from './causes.js'
 import { Nack } from './failure.js'
 import { abortable } from './pauses.js'
 
@@ -57,13 +58,26 @@ export function isPool(database: Database): boolean {
 /** By Client: its latest transaction. Concurrent handlers that share a Client take turns. */
 const turns = new WeakMap<Database, Promise<unknown>>()
 
-/** Runs a transaction on a Client, or on a connection of a Pool. */
+/** The transaction on a Client in which the current code runs. It has no tx after its end. */
+const enclosing = asyncStorage<{ client: Database; tx?: Database }>()
+
+/** Runs a transaction on a Client, or on a connection of a Pool. Inside another on the same Client, it joins that one. */
 export async function transact<R>(database: Database, work: (tx: Database) => Promise<R>): Promise<R> {
   if (isPool(database)) {
     return new Transaction(await guard(database as Database & { connect(): Promise<Connection> }).connect(), true).run(work)
   }
-  const result = Promise.resolve(turns.get(database)).then(() => new Transaction(database, false).run(work))
-  turns.set(database, result.catch(ignore))
+  const outer = enclosing?.getStore()
+  const connection = (outer?.client === database && outer.tx) || database
+  const enclosed = async (tx: Database) => {
+    const scope: { client: Database; tx?: Database } = { client: database, tx }
+    try {
+      return await (enclosing ? enclosing.run(scope, () => work(tx)) : work(tx))
+    } finally {
+      scope.tx = undefined
+    }
+  }
+  const result = Promise.resolve(turns.get(connection)).then(() => new Transaction(connection, false).run(enclosed))
+  turns.set(connection, result.catch(ignore))
   return result
 }
 

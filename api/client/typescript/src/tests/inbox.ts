@@ -92,3 +92,16 @@ test('an inbox checks its arguments, and takes turns on a shared client', async 
   const { deliveries } = await client.call('post', '/v1/queues/{name}/poll', { path: { name: 'polled' }, body: {} })
   assert.equal((deliveries[0] as { log?: string }).log, (await client.call('get', '/v1/log/identity', {})).id)
 })
+
+test('a call inside an effect on the same client joins its transaction', async (t) => {
+  const database = new pg.Client((await quiet().call('get', '/v1/status', {})).databaseUrl)
+  await database.connect()
+  t.after(() => database.end())
+  const inbox = new Inbox('orders', 'public.nested_inbox')
+  await inbox.create(database)
+  const nest = (then: () => void) => inbox.once(database, 'outer', () => inbox.once(database, 'inner', () => {}).then(then))
+  await assert.rejects(nest(assert.fail))
+  assert.equal((await database.query('select from public.nested_inbox')).rowCount, 0, 'both are rolled back')
+  assert.equal(await nest(() => {}), true)
+  assert.equal(await inbox.once(database, 'inner', () => {}), false)
+})
