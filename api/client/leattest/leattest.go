@@ -38,9 +38,9 @@ type Broker struct {
 
 	t       testing.TB
 	control string
-	skipped atomic.Bool     // the test has skipped time
-	working context.Context //nolint:containedctx // it lasts as long as the test, or until a worker fails
-	fail    context.CancelCauseFunc
+	skipped atomic.Bool              // the test has skipped time
+	working context.Context          //nolint:containedctx // it lasts as long as the test, or until a worker fails
+	fail    *context.CancelCauseFunc // a pointer keeps the struct comparable
 }
 
 // New returns an empty broker, which is deleted at the end of the test. It applies the configuration file, unless the name is
@@ -48,7 +48,8 @@ type Broker struct {
 func New(t testing.TB, configurationFile string) *Broker {
 	t.Helper()
 	b := &Broker{t: t, Timeout: 30 * time.Second}
-	b.working, b.fail = context.WithCancelCause(t.Context())
+	working, fail := context.WithCancelCause(t.Context())
+	b.working, b.fail = working, &fail
 	var configuration []byte
 	if configurationFile != "" {
 		var err error
@@ -154,7 +155,7 @@ func (b *Broker) Go(worker func(ctx context.Context) error) {
 		defer close(ended)
 		if err := worker(ctx); !errors.Is(err, ctx.Err()) {
 			failure = err
-			b.fail(fmt.Errorf("a worker failed: %w", err))
+			(*b.fail)(fmt.Errorf("a worker failed: %w", err))
 		}
 	}()
 	b.t.Cleanup(func() {
