@@ -25,36 +25,29 @@ import (
 	"leat/eventstore"
 )
 
-// Cookie begins the name of the cookie that carries a session. Earlier releases used it as the whole name.
+// Cookie is the name of the cookie that carries a session. Browsers share cookies among all ports of a host, so a login
+// to another broker overwrites it. A second cookie, with the name from Guard.CookieName, keeps the session then.
 const Cookie = "leat_session"
 
-// CookieName returns the name of the session cookie. Browsers share cookies among all ports of a host, so the name has
-// the ID of the log. It also has the port, because a copy of the database has the same ID but its own sessions.
+// CookieName returns the name of the session cookie that no other database on the host uses. It has the ID of the log,
+// and also the port, because a copy of the database has the same ID but its own sessions.
 func (g *Guard) CookieName(r *http.Request) string {
-	return strings.TrimSuffix(g.cookiePrefix()+"_"+(&url.URL{Host: r.Host}).Port(), "_")
+	return strings.TrimSuffix(Cookie+"_"+string(g.config.LogID)+"_"+(&url.URL{Host: r.Host}).Port(), "_")
 }
 
-func (g *Guard) cookiePrefix() string { return Cookie + "_" + string(g.config.LogID) }
-
-// byCookie finds the session of a request among the cookies of this log. found is false if it has none.
+// byCookie finds the session of a request. found is false if it has neither of the two session cookies.
 func (g *Guard) byCookie(r *http.Request) (identity Identity, found bool, err error) {
-	var known, unknown []string // the unknown ones come last, because each costs a refresh
-	for _, cookie := range r.Cookies() {
-		if cookie.Name != Cookie && !strings.HasPrefix(cookie.Name, g.cookiePrefix()) {
+	for _, name := range []string{g.CookieName(r), Cookie} {
+		cookie, missing := r.Cookie(name)
+		if missing != nil {
 			continue
 		}
-		if id, _, _ := commands.ParseSecret(cookie.Value); g.state.Load().logins[id] != nil {
-			known = append(known, cookie.Value)
-		} else {
-			unknown = append(unknown, cookie.Value)
-		}
-	}
-	for _, secret := range append(known, unknown...) {
-		if identity, err = g.bySecret(r.Context(), secret); err == nil {
+		found = true
+		if identity, err = g.bySecret(r.Context(), cookie.Value); err == nil {
 			break
 		}
 	}
-	return identity, len(known)+len(unknown) > 0, err
+	return identity, found, err
 }
 
 // Identify authenticates a request. ticket is the single-use credential from the request's query string, or "". If the

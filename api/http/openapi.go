@@ -32,7 +32,7 @@ func (s *server) openAPI(c *call) error {
 var securitySchemes = map[string]*huma.SecurityScheme{
 	"token":       {Type: "http", Scheme: "bearer", Description: "A token of a user, or one of the OIDC issuer."},
 	"password":    {Type: "http", Scheme: "basic", Description: "The name and the password of a user."},
-	"session":     {Type: "apiKey", In: "cookie", Name: access.Cookie, Description: "The cookie that POST /v1/session sets. Its name continues with the ID of the log and the port."},
+	"session":     {Type: "apiKey", In: "cookie", Name: access.Cookie, Description: "The cookie that POST /v1/session sets."},
 	"certificate": {Type: "mutualTLS", Description: "A client certificate whose common name is the user."},
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/access"
 	"leat/commands"
 )
 
@@ -53,15 +54,18 @@ func (s *server) logIn(c *call) (ends time.Time, err error) {
 		return ends, err
 	}
 	s.changed(c)
-	http.SetCookie(c.w, s.sessionCookie(c.r, secret.Reveal(), ends))
+	s.setSessionCookies(c, secret.Reveal(), ends)
 	return ends, nil
 }
 
-func (s *server) sessionCookie(r *http.Request, value string, ends time.Time) *http.Cookie {
-	return &http.Cookie{ //nolint:gosec // without TLS, browsers would refuse a secure cookie
-		Name: s.Access.CookieName(r), Value: value, Path: "/", Expires: ends,
-		HttpOnly: true, SameSite: http.SameSiteStrictMode,
-		Secure: isSecure(r),
+// setSessionCookies sets the cookie that programs know by name, and the one that other databases on the host leave alone.
+func (s *server) setSessionCookies(c *call, value string, ends time.Time) {
+	for _, name := range []string{access.Cookie, s.Access.CookieName(c.r)} {
+		http.SetCookie(c.w, &http.Cookie{ //nolint:gosec // without TLS, browsers would refuse a secure cookie
+			Name: name, Value: value, Path: "/", Expires: ends,
+			HttpOnly: true, SameSite: http.SameSiteStrictMode,
+			Secure: isSecure(c.r),
+		})
 	}
 }
 
@@ -81,7 +85,7 @@ func (s *server) endSession(c *call) error {
 			return err
 		}
 	}
-	http.SetCookie(c.w, s.sessionCookie(c.r, "", time.Unix(1, 0)))
+	s.setSessionCookies(c, "", time.Unix(1, 0))
 	return s.done(c)
 }
 

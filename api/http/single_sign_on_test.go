@@ -261,7 +261,7 @@ func TestAttacksOnLogIn(t *testing.T) {
 	} {
 		r := end(c.change(begin()))
 		require.Equal(t, c.status, r.status, "%s: %s", name, r.body)
-		require.Equal(t, c.status == 200, strings.Contains(strings.Join(r.header["Set-Cookie"], " "), "leat_session_"), name)
+		require.Equal(t, c.status == 200, strings.Contains(strings.Join(r.header["Set-Cookie"], " "), "leat_session="), name)
 	}
 
 	// Behind a TLS proxy, the redirect URI uses https and cookies are Secure.
