@@ -25,8 +25,8 @@ const (
 func takeCauses(p *codec.Properties, own eventstore.LogID) ([]eventstore.MessageID, error) {
 	text, _ := p.Headers.Get(api.CauseLogHeader).(string)
 	named, err := domain.ParseLogID(text)
-	if err == nil { // any other value is an ordinary header
-		p.Headers.Delete(api.CauseLogHeader)
+	if err == nil && (p.Headers.Get(api.CausedByHeader) != nil || p.Headers.Get(messageIDHeader) != nil) {
+		p.Headers.Delete(api.CauseLogHeader) // with another value, or without IDs beside it, it is an ordinary header
 	}
 	ids, err := takeCauseIDs(p)
 	if len(ids) == 0 || !own.Foreign(named) {

@@ -65,6 +65,12 @@ func TestCauses(t *testing.T) {
 		require.Equal(t, rabbit.Table{"leat-foreign-causes": cause + "@0123456789abcdef", "small": int8(1)}, next(t, out).Headers)
 	}
 
+	own := rabbit.Table{"leat-log": "0123456789abcdef"}
+	publish(t, ch, "", "out", rabbit.Publishing{Headers: own})
+	require.Equal(t, own, next(t, out).Headers, "without IDs, the header is the publisher's")
+	publish(t, ch, "", "out", rabbit.Publishing{Headers: input.Headers})
+	require.NotContains(t, next(t, out).Headers, "leat-log")
+
 	for _, value := range []any{"order-17", 1.5, int64(1) << 50} {
 		ch := b.channel(t)
 		closed := ch.NotifyClose(make(chan *rabbit.Error, 1))
