@@ -35,6 +35,7 @@ var listEventsDoc = operation{
 		query[bool]("acrossGaps", "read on where positions are missing from the log, as after a restore without a damaged file, instead of events_gone"),
 		query[bool]("follow", "do not wait for open transactions, but come back for their events. NDJSON continues with new events, without an end, or up to the position to. A page has the settledPosition, after which the next request begins"),
 		payloadParameter,
+		logParameter,
 		ticketParameter),
 	headers: []parameter{header[string]("Last-Event-ID", "Server-Sent Events only: continue after this position, instead of from; browsers send it")},
 	responses: []response{

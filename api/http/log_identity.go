@@ -40,13 +40,13 @@ func (s *server) nameLog(c *call) error {
 }
 
 // logParameter stands in for the header Leat-Log, which a browser cannot send with a WebSocket or an EventSource.
-var logParameter = query[string]("log", "ID of the log that the offset belongs to; if the broker serves another log, the response is wrong_log")
+var logParameter = query[string]("log", "ID of the log that the offset or position belongs to; if the broker serves another log, the response is wrong_log")
 
 // checkLog refuses a request whose receipts, offsets or cursor belong to another log. A publish is exempt, because
 // its causes may.
 func (c *call) checkLog() (err error) {
 	text := c.r.Header.Get(api.LogHeader)
-	if c.op.socket && c.query.has(logParameter.name) {
+	if !c.op.anyQuery && c.query.has(logParameter.name) {
 		text = c.query.filter(logParameter.name)
 	}
 	if text != "" {

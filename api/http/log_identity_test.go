@@ -3,6 +3,7 @@ package httpapi_test
 import (
 	"fmt"
 	"net/http"
+	"net/http/cookiejar"
 	"net/url"
 	"strings"
 	"testing"
@@ -49,7 +50,7 @@ func requireResponsesNameTheLog(t *testing.T, a site, logA string) {
 func requireForeignTokensRefused(t *testing.T, a, b site, deliveries []api.Delivery, logA, logB string) {
 	cursor := "/v1/events?limit=1&cursor=" + url.QueryEscape(read[api.EventPage](a.must(200, "GET", "/v1/events?limit=1", "")).NextCursor)
 	offset := "/ds/s?offset=" + a.must(200, "HEAD", "/ds/s", "").header.Get("Stream-Next-Offset")
-	for _, path := range []string{cursor, offset, "/v1/streams/s/subscribe?from=0&log=" + logA} {
+	for _, path := range []string{cursor, offset, "/v1/streams/s/subscribe?from=0&log=" + logA, "/v1/events?from=1&log=" + logA} {
 		require.Equal(t, eventstore.WrongLog, b.must(409, "GET", path, "").problem().Code, path)
 	}
 	for _, path := range []string{cursor, offset} {
@@ -104,19 +105,31 @@ func requireForeignCausesKept(t *testing.T, b site, cause eventstore.MessageID, 
 }
 
 func requireSeparateCookies(t *testing.T, a, b site) {
-	var cookies []string
+	jar, err := cookiejar.New(nil) // like a browser, it ignores ports
+	require.NoError(t, err)
+	browser := &http.Client{Jar: jar}
+	send := func(status int, s site, method, password string) []*http.Cookie {
+		request, err := http.NewRequestWithContext(t.Context(), method, s.url+"/v1/session", http.NoBody)
+		require.NoError(t, err)
+		if password != "" {
+			request.SetBasicAuth("ann", password)
+		}
+		response, err := browser.Do(request)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		require.Equal(t, status, response.StatusCode)
+		return response.Cookies()
+	}
 	for _, s := range []site{a, b} {
 		s.must(201, "POST", "/v1/users", `{"name":"ann","role":"admin","password":"a long enough password"}`)
-		login := &http.Request{Header: http.Header{}}
-		login.SetBasicAuth("ann", "a long enough password")
-		cookie := s.must(201, "POST", "/v1/session", "", header{"Authorization": login.Header.Get("Authorization")}).header.Get("Set-Cookie")
-		cookies = append(cookies, strings.Split(cookie, ";")[0])
+		cookies := send(201, s, "POST", "a long enough password")
+		first := cookies[0]
+		require.Equal(t, "leat_session", first.Name, "programs read it by name")
+		s.must(200, "GET", "/v1/channels", "", header{"Cookie": "leat_session=" + first.Value})
+		s.must(200, "GET", "/v1/channels", "", header{"Cookie": cookies[1].Name + "=ended; leat_session=" + first.Value})
 	}
-	nameA, secretA, _ := strings.Cut(cookies[0], "=")
-	require.NotContains(t, cookies[1], nameA+"=")
-	for _, s := range []site{a, b} {
-		s.must(200, "GET", "/v1/channels", "", header{"Cookie": strings.Join(cookies, "; ")})
-	}
-	a.must(200, "GET", "/v1/channels", "", header{"Cookie": "leat_session=" + secretA}) // as an earlier release set it
-	b.must(200, "GET", "/v1/channels", "", header{"Cookie": "leat_session=" + secretA + "; " + cookies[1]})
+	send(200, a, "GET", "")
+	send(204, b, "DELETE", "")
+	send(401, b, "GET", "")
+	send(200, a, "GET", "")
 }
