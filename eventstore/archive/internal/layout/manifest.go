@@ -32,13 +32,14 @@ type Manifest struct {
 	// are partly erased, the erasure's selector may no longer find them.
 	Erasing []eventstore.MessageID `json:"erasing,omitempty"`
 
-	Owner   Owner
-	Version storage.Version // version of manifest.json when it was last read or saved
-	Parts   []Part          // manifest parts, which list the older files
-	Writer  string          // this run's ID; see File.Writer
-	Folds   bool            // saving may move entries out of manifest.json into new part files
+	// The rest is the state of a run. storedManifest says which of it is saved.
+	Owner   Owner           `json:"-"`
+	Version storage.Version `json:"-"` // version of manifest.json when it was last read or saved
+	Parts   []Part          `json:"-"` // manifest parts, which list the older files
+	Writer  string          `json:"-"` // this run's ID; see File.Writer
+	Folds   bool            `json:"-"` // saving may move entries out of manifest.json into new part files
 
-	Suspects []string // files that the sweep before this run found missing or truncated
+	Suspects []string `json:"-"` // files that the sweep before this run found missing or truncated
 }
 
 // File is a range of the log in a file.

@@ -1,7 +1,10 @@
 package layout
 
 import (
+	"encoding/json"
+	"maps"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -76,6 +79,9 @@ func TestManifestInParts(t *testing.T) {
 	text, err := dir.ReadFile(ManifestName)
 	require.NoError(t, err)
 	require.Contains(t, string(text), partedFormat)
+	var members map[string]any
+	require.NoError(t, json.Unmarshal(text, &members))
+	require.ElementsMatch(t, []string{"format", "files", "erased", "parts"}, slices.Collect(maps.Keys(members)), "a run's state is not stored")
 	require.NoError(t, os.WriteFile(dir.Path(m.Parts[0].Name), []byte("[]"), 0o600))
 	_, err = ReadManifest(dir)
 	require.ErrorContains(t, err, m.Parts[0].Name)
