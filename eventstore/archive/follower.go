@@ -179,6 +179,9 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		if failure == nil {
 			repaired, failure = f.repair(ctx, dir, layout.Blamed(err))
 		}
+		if failure == nil && len(requests) > 0 { // their plans and their damage date from before the repair
+			requests, failure = f.requests(ctx)
+		}
 		if failure != nil {
 			return errors.Join(err, failure)
 		} else if repaired {
