@@ -104,6 +104,42 @@ func TestLookupsAroundADamagedFile(t *testing.T) {
 	}
 }
 
+// Once the intact files have lost a key, nothing leads to it. So the log has to lose it in the same run.
+func TestErasureAroundADamagedFileOfAClosedArchive(t *testing.T) {
+	t.Parallel()
+	s, dir := newTiers(t), t.TempDir()
+	log := commandLine{s.source()}
+	var m archive.Manifest
+	for _, key := range []string{"key-of-Ada", "other"} {
+		s.id(`select leat.publish('q', '1', $1, '{"customer": "Ada"}')`, key)
+		s.add("Bob")
+		var err error
+		m, _, err = archive.Write(t.Context(), log, dir, "", func(_, _ eventstore.Position) {})
+		require.NoError(t, err)
+	}
+	_, err := s.commands.OpenCircuit(t.Context(), commands.CircuitRequest{Queue: "q", RoutingKey: "key-of-Ada"})
+	require.NoError(t, err)
+	s.add("Cem")
+	s.endPartition()
+	require.NoError(t, s.archive())
+	require.Positive(t, s.drop())
+	s.flipBit(filepath.Join(dir, m.Files[len(m.Files)-1].Name))
+
+	eraser, err := archive.NewEraser(t.Context(), log, dir)
+	require.NoError(t, err)
+	defer eraser.Close()
+	closed, err := eraser.Check(t.Context())
+	require.NoError(t, err)
+	require.True(t, closed)
+	plan, err := eraser.Plan(t.Context(), archive.Selection{Headers: []byte(`{"customer": "Ada"}`)}, false)
+	require.NoError(t, err)
+	const circuitsSQL = `select coalesce(string_agg(routing_key, ' '), '') from leat.circuits`
+	require.Contains(t, s.text(circuitsSQL), "Ada")
+	_, err = eraser.Apply(t.Context(), plan, 0, "")
+	require.ErrorIs(t, err, errDamaged)
+	require.NotContains(t, s.text(circuitsSQL), "Ada")
+}
+
 // restored restores the archive into a new database, whose broker archives to a new directory.
 func (s *tiers) restored(config archive.RestoreConfig) (*tiers, archive.Restored) {
 	config.Dir = s.dir

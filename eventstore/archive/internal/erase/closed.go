@@ -106,14 +106,15 @@ func (w *Session) Plan(ctx context.Context, log ErasingLog, selection Selection,
 
 // ApplyClosed applies a plan to a closed archive, and erases its leftovers in the log.
 func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *ErasurePlan, reason string) (left Leftovers, err error) {
-	if left, err = w.EraseClosed(ctx, log, Targets(plan), &plan.selection); err != nil {
+	left, err = w.EraseClosed(ctx, log, Targets(plan), &plan.selection)
+	if err != nil && !layout.IsDamage(err) { // despite damage, the intact files have lost the keys, so a later run could not find them
 		return left, err
 	}
 	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.isUnused(id) })
 	if w.Manifest.Last() >= plan.match.dropped { // after a restore, the log has other messages at the same offsets
 		left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
 	}
-	return left, cmp.Or(left.erase(ctx, log, "", reason), plan.Damaged)
+	return left, cmp.Or(left.erase(ctx, log, "", reason), err, plan.Damaged)
 }
 
 // ApplyPlan applies a plan to an archive that the log continues. others means that only earlier erasures have failed, which
