@@ -51,13 +51,21 @@ func TestEraseChecksTheArchiveFirst(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(own, m.Files[0].Name), make([]byte, m.Files[0].Size), 0o600))
 
-	for dir, why := range map[string]string{foreign: "another log", own: m.Files[0].Name, t.TempDir(): "there is no archive"} {
+	for dir, why := range map[string]string{foreign: "another log", t.TempDir(): "there is no archive"} {
 		errs := broker.Exits(exitFailed, "", "erase", "--key", "key-of-Ada", "--archive", dir, "--yes").Errs
 		require.Contains(t, errs, "nothing was erased")
 		require.Contains(t, errs, why)
 	}
 	require.Empty(t, broker.Leat("log", "--kind", "message.erased"))
 	require.Contains(t, broker.Leat("log", "--archive", foreign), "Cem")
+
+	// A damaged file does not hold up the erasure in the log, and is repaired without the messages.
+	errs := broker.Exits(exitFailed, "", "erase", "--key", "key-of-Ada", "--archive", own, "--yes").Errs
+	require.Contains(t, errs, "repeat it after the repair")
+	require.Contains(t, errs, m.Files[0].Name)
+	require.NotEmpty(t, broker.Leat("log", "--kind", "message.erased"))
+	broker.Leat("archive", "--to", own, "--repair")
+	requireOnlyBob(t, broker, own)
 }
 
 func TestEraseInAnOvertakenArchive(t *testing.T) {
