@@ -113,9 +113,8 @@ $$;
 create function leat_core.superseded(r leat.republishes, ids bigint[]) returns bigint[]
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 begin
-    if r.again is not true or not exists (
-        select from leat.republishes e where e.id <= r.to_position and r.source_id in (e.source_id, e.target_id))
-    then
+    -- A redrive repeats an origin too, but never one that was acked. Any republish may have reached the source through links.
+    if r.again is not true or r.acked_by is not null and not exists (select from leat.republishes e where e.id <= r.to_position) then
         return null;
     end if;
     r.next := r.first;

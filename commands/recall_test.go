@@ -14,12 +14,12 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// ackAs lets each actor take the next message of a queue and ack it.
-func (b broker) ackAs(queue string, actors ...string) (deliveries []commands.Delivery) {
+// ackBills lets each actor take the next message of the queue bills and ack it.
+func (b broker) ackBills(actors ...string) (deliveries []commands.Delivery) {
 	b.t.Helper()
 	for _, actor := range actors {
-		d := b.receive(queue, 1)[0]
-		_, err := b.Ack(ctx, commands.SettleRequest{Queue: queue, Actor: actor, Receipts: []string{d.Receipt.String()}})
+		d := b.receive("bills", 1)[0]
+		_, err := b.Ack(ctx, commands.SettleRequest{Queue: "bills", Actor: actor, Receipts: []string{d.Receipt.String()}})
 		require.NoError(b.t, err)
 		deliveries = append(deliveries, d)
 	}
@@ -51,7 +51,7 @@ func TestRecallSelects(t *testing.T) {
 	var before time.Time
 	require.NoError(t, b.pool.QueryRow(ctx, `select clock_timestamp()`).Scan(&before))
 	var ids []eventstore.MessageID
-	for _, d := range b.ackAs("bills", "v42@a", "v41@a", "team/v42@b", "v42@a", "v4%_", "team/v41@a", "v42@a") {
+	for _, d := range b.ackBills("v42@a", "v41@a", "team/v42@b", "v42@a", "v4%_", "team/v41@a", "v42@a") {
 		ids = append(ids, d.MessageID)
 	}
 	odd, err := eventstore.ParsePattern("*.1")
@@ -110,6 +110,20 @@ func TestRecallSelects(t *testing.T) {
 	b.verify()
 }
 
+// Two copies of one origin would get the same mark. An inbox would skip the second, which is the one that a
+// reconciliation checks.
+func TestRecallRunsAnOriginOnce(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.exchange("shop", "fanout")
+	b.link("shop", "bills", commands.Match{})
+	b.publish("shop", inTurns(1, 1)...)
+	b.republish(commands.RepublishRequest{Source: "shop", Target: "shop"})
+	last := b.ackBills("v42", "v42")[1].MessageID
+	require.Equal(t, []eventstore.MessageID{last}, b.selected(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}))
+}
+
 // Only a recall marks a message. The mark stays with the copy wherever it fails, and a later recall replaces it.
 func TestRecallMarks(t *testing.T) {
 	t.Parallel()
@@ -121,7 +135,7 @@ func TestRecallMarks(t *testing.T) {
 		return b.republish(req)
 	}
 	order := b.publish("bills", commands.Message{Payload: []byte("1"), Headers: []byte(`{"leat-recall": "7", "own": 1}`)})
-	require.JSONEq(t, `{"own": 1}`, string(b.ackAs("bills", "v42")[0].Headers))
+	require.JSONEq(t, `{"own": 1}`, string(b.ackBills("v42")[0].Headers))
 
 	first := recall(commands.RepublishRequest{AckedBy: "v42", Again: true})
 	d := b.receive("bills", 1)[0]
@@ -132,10 +146,10 @@ func TestRecallMarks(t *testing.T) {
 	require.Equal(t, first.ID.String(), api.RecallOf(b.receive("graves", 1)[0].Headers))
 
 	recall(commands.RepublishRequest{IDs: []eventstore.MessageID{d.MessageID}})
-	require.JSONEq(t, `{"own": 1}`, string(b.ackAs("bills", "v43")[0].Headers))
+	require.JSONEq(t, `{"own": 1}`, string(b.ackBills("v43")[0].Headers))
 
 	second := recall(commands.RepublishRequest{Again: true})
 	require.EqualValues(t, 1, second.Messages, "the order and its two copies are run once")
-	require.Equal(t, second.ID.String(), api.RecallOf(b.ackAs("bills", "v44")[0].Headers))
+	require.Equal(t, second.ID.String(), api.RecallOf(b.ackBills("v44")[0].Headers))
 	b.verify()
 }
