@@ -24,7 +24,7 @@ type RepublishRequest struct {
 	Wait       Duration        `json:"wait,omitempty" doc:"how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session"`
 
 	AckedBy *string             `json:"ackedBy,omitempty" maxLength:"255" doc:"queues: only messages that this user or client has acked, where * is any text. Positions and times are then those of the acks, and so is the order"`
-	IDs     *[]domain.MessageID `json:"ids,omitempty" maxItems:"100000" doc:"only these messages of the source; an empty list selects none"`
+	IDs     *[]domain.MessageID `json:"ids,omitempty" maxItems:"50000" doc:"only these messages of the source; an empty list selects none"`
 	Again   bool                `json:"again,omitempty" doc:"whether to mark the copies with the header leat-recall, so that inboxes process them once more"`
 	Limit   int                 `json:"limit,omitempty" minimum:"0" maximum:"100000" doc:"how many messages the preview of a dry run lists; default 1000"`
 }

@@ -33,7 +33,7 @@ type RepublishRequest struct {
 	// AckedBy selects the messages of a queue that were acked by this user or client, where * is any text. Positions and
 	// times are then those of the acks.
 	AckedBy string
-	IDs     []eventstore.MessageID // up to 100,000 messages of the source; nil does not limit the range, and an empty list selects none
+	IDs     []eventstore.MessageID // up to 50,000 messages of the source; nil does not limit the range, and an empty list selects none
 	Again   bool                   // mark the copies with the header leat-recall, so that inboxes process them again
 
 	DryRun bool // count messages, and write nothing
@@ -107,8 +107,9 @@ cross join lateral unnest(array[p.r]) r`
 const supersededSQL = `-- commands.superseded
 select leat_core.superseded($1::text::leat.republishes, $2)`
 
-// maxRepublishIDs is the maximum length of RepublishRequest.IDs. They are stored in one event.
-const maxRepublishIDs = 100_000
+// maxRepublishIDs is the maximum length of RepublishRequest.IDs. They are stored in one event, and no list in an HTTP
+// request may be longer.
+const maxRepublishIDs = 50_000
 
 // maxSettleWait is the maximum of RepublishRequest.Wait.
 const maxSettleWait = time.Hour

@@ -14,7 +14,7 @@ import (
 // start and after each step with the counts so far. After an error or the end of the context, ResumeRepublish can
 // continue with the republish's id. For a recall, set AckedBy or IDs, and Again.
 func (c *Client) Republish(ctx context.Context, r api.RepublishRequest, progress func(api.Republish)) (api.Republish, error) {
-	if r.IDs != nil && *r.IDs == nil { // JSON's null would select all messages
+	if r.IDs != nil && *r.IDs == nil { // the broker refuses null
 		r.IDs = &[]domain.MessageID{}
 	}
 	return callWithProgress(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes"}, body: r}, progress)

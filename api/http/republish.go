@@ -31,7 +31,7 @@ var republishDoc = operation{
 }
 
 func (s *server) republish(c *call) error {
-	var wire api.RepublishRequest
+	wire := api.RepublishRequest{IDs: new([]eventstore.MessageID)} // only null makes the pointer nil
 	if err := c.decode(&wire); err != nil {
 		return err
 	}
@@ -42,14 +42,17 @@ func (s *server) republish(c *call) error {
 	req := commands.RepublishRequest{
 		Source: wire.Source, Target: wire.Target, Actor: c.actor, From: wire.From, To: wire.To, FromOffset: wire.FromOffset,
 		ToOffset: wire.ToOffset, Rate: wire.Rate, DryRun: wire.DryRun, Wait: time.Duration(wire.Wait),
-		AckedBy: *cmp.Or(wire.AckedBy, new(string)), IDs: *cmp.Or(wire.IDs, new([]eventstore.MessageID)), Again: wire.Again,
+		AckedBy: *cmp.Or(wire.AckedBy, new(string)), Again: wire.Again,
 	}
 	switch {
+	case wire.IDs == nil: // many encoders write an empty list as null, which must not select all messages
+		return invalid("ids", "must not be null: an empty list selects no message, and without the field all are selected")
 	case wire.AckedBy != nil && req.AckedBy == "":
 		return invalid("ackedBy", "must not be empty")
 	case wire.Limit < 0 || wire.Limit > maxPreview:
 		return invalid("limit", "must be from 1 to %d", maxPreview)
 	}
+	req.IDs = *wire.IDs
 	if wire.Since != nil {
 		req.Since = *wire.Since
 	}

@@ -56,6 +56,7 @@ func TestRepublish(t *testing.T) {
 	for body, field := range map[string]string{
 		`{"source":"q","target":"none"}`:                                        "target",
 		`{"source":"q"}`:                                                        "target",
+		`{"source":"q","target":"to","ids":null}`:                               "ids",
 		`{"source":"q","target":"to","rate":-1}`:                                "rate",
 		`{"source":"q","target":"to","fromOffset":1}`:                           "fromOffset",
 		`{"source":"q","target":"to","from":99999999}`:                          "from",
@@ -90,6 +91,7 @@ func TestRecallByALimitedUser(t *testing.T) {
 		require.Equal(t, n == 1, eventstore.IsActor("team/v42@a", pattern), pattern)
 	}
 
+	require.Zero(t, team.republish(recall+`,"ids":[]}`).Messages)
 	done := team.republish(recall + `}`)
 	require.Equal(t, done.ID.String(), api.RecallOf(team.poll("team.bills", 1)[0].Headers))
 	path := fmt.Sprint("/v1/republishes/", done.ID)

@@ -18,6 +18,9 @@ import (
 	"leat/eventstore/literal"
 )
 
+// maxIDs is the number of ids that the broker accepts in one republish.
+const maxIDs = 50_000
+
 // readIDs returns the message ids that the values of --id stand for. Each is a list, the name of a file with or without
 // an @ before it, or - for stdin. The result is not nil, because an empty file selects no message.
 func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error) {
@@ -35,6 +38,9 @@ func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error
 			return nil, wrongUsage(cmd, "--id %.100s: %v", value, err)
 		}
 		all = append(all, ids...)
+	}
+	if len(all) > maxIDs {
+		return nil, wrongUsage(cmd, "--id has %d ids, and a republish takes at most %d: split the list", len(all), maxIDs)
 	}
 	return all, nil
 }
@@ -58,8 +64,8 @@ func readIDFile(in io.Reader, path string) ([]eventstore.MessageID, error) {
 // idHeading matches the heading that a spreadsheet or psql puts above a column of ids.
 var idHeading = regexp.MustCompile(`(?i)^(message|(message[ _-]?)?ids?)$`)
 
-// parseIDList parses ids that are separated by white space, a table with a heading, or JSON. Commas and semicolons separate ids only in a list
-// of one line. In several lines they would be columns or thousands separators, whose parts are no ids.
+// parseIDList parses ids that are separated by spaces or lines, a table with a heading, or JSON. Commas, semicolons and tabs separate ids only
+// in a list of one line. In several lines they would be columns or thousands separators, whose parts are no ids.
 func parseIDList(text string) (ids []eventstore.MessageID, err error) {
 	if start := strings.TrimSpace(text); strings.HasPrefix(start, "[") || strings.HasPrefix(start, "{") {
 		return parseJSONIDs(text)
@@ -73,7 +79,7 @@ func parseIDList(text string) (ids []eventstore.MessageID, err error) {
 		if strings.HasPrefix(line, "#") || ids == nil && strings.ContainsAny(text, "\r\n") && idHeading.MatchString(line) {
 			continue
 		}
-		for word := range strings.FieldsFuncSeq(line, func(r rune) bool { return unicode.IsSpace(r) || len(lines) == 1 && (r == ',' || r == ';') }) {
+		for word := range strings.FieldsFuncSeq(line, func(r rune) bool { return r == ' ' || len(lines) == 1 && strings.ContainsRune(",;\t", r) }) {
 			id, err := eventstore.ParseMessageID(strings.Trim(word, `"'`))
 			if err != nil && len(lines) > 1 {
 				return nil, fmt.Errorf("line %d: %w; write one id on each line", n+1, err)
