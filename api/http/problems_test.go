@@ -117,6 +117,7 @@ func TestHints(t *testing.T) {
 		{"POST", "/v1/channels/q/messages", `[1]`, "not an array. Wrap each payload: " + wrapped},
 		{"POST", "/v1/channels/q/messages", ``, wrapped},
 		{"POST", "/v1/channels/q/messages", `{"messages":[{"order":1}]}`, "Item 0: order is not a field here; the fields are routingKey, payload, payloadBase64,"},
+		{"POST", "/v1/erase", `{"messageId":1}`, "messageId is not a field here; did you mean messageIds?"},
 		{"POST", "/v1/queues/q/poll", `{"limit":1}`, "limit is not a field here; the fields are max, wait, lease, routingKeys, consumer"},
 		{"POST", "/v1/queues/q/poll", `{"wait":5}`, `wait must be a duration such as 250ms, 5s or 1h30m, not "5"`},
 		{"POST", "/v1/queues/q/poll", `{"wait":0}`, "wait must be a string, not a number"},

@@ -125,12 +125,16 @@ func acceptedValues(data []byte, err *json.SemanticError) string {
 
 // suggestFields names the field that the caller probably meant, or else all fields.
 func suggestFields(name string, t reflect.Type) string {
-	names := make([]string, t.NumField())
+	var names []string
 	nearest, least := "", 1+len(name)/3
-	for i := range names {
-		names[i], _, _ = strings.Cut(t.Field(i).Tag.Get("json"), ",")
-		if d := distance(strings.ToLower(name), strings.ToLower(names[i])); d <= least {
-			nearest, least = names[i], d-1
+	for _, field := range reflect.VisibleFields(t) {
+		known, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if known == "" { // an embedded struct, whose fields follow
+			continue
+		}
+		names = append(names, known)
+		if d := distance(strings.ToLower(name), strings.ToLower(known)); d <= least {
+			nearest, least = known, d-1
 		}
 	}
 	switch {
