@@ -72,4 +72,10 @@ test("a channel's reconciliation links to the flows of its differences, and to a
   await page.goBack()
   await page.getByRole('link', { name: 'Recall the 1 missing' }).click()
   await expect(page.getByRole('table', { name: 'Selected messages' }).getByRole('row')).toHaveText([/Message/, /bob/])
+
+  await page.goBack()
+  await page.getByLabel('Deadline').fill('1h')
+  await page.getByRole('button', { name: 'Reconcile' }).click()
+  await expect(page.getByRole('row', { name: 'missing' })).toBeVisible()
+  await expect(page.getByRole('link', { name: 'Recall the 1 missing' })).toBeHidden()
 })

@@ -68,7 +68,8 @@ export default function Reconcile({ channel: { name: source } }: { channel: Sche
         <Response of={result}>
           {({ total, last, differences }) => {
             const listed = differences.slice(0, most)
-            const missing = listed.filter((m) => m.kind === 'missing').map((m) => m.messageId)
+            // With a deadline, a missing message may still be under way, and a recall would run it twice.
+            const missing = within ? [] : listed.filter((m) => m.kind === 'missing').map((m) => m.messageId)
             return (
               <>
                 <Note kind={differences.length > 0 ? 'warn' : total('messages') > 0 ? 'good' : 'plain'}>

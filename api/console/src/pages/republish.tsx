@@ -112,7 +112,12 @@ function Preview({ of: { messages, effects, behind }, total }: { of: Schemas['Re
           </tr>
         ))}
       </Table>
-      {behind && <Note kind="warn">The newest effects are not counted, because the projection causes is behind.</Note>}
+      {behind && (
+        <Note kind="warn">
+          The newest effects are not counted:{' '}
+          {behind === 'transaction' ? 'a transaction that has published is still open.' : 'the projection causes is behind.'}
+        </Note>
+      )}
     </>
   )
 }
