@@ -75,6 +75,7 @@ func TestG8BadConsumers(t *testing.T) {
 // With a prefetch of 1, the consumer never has more than one message.
 func TestPrefetchIsNeverExceeded(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
@@ -187,6 +188,7 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 // An expired lease frees its prefetch slot, whatever the consumer does. A late ack changes nothing.
 func TestConsumerDoesNotStarve(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
 	b.publishTexts("q", "", numbered(4)...)
@@ -237,6 +239,7 @@ func TestConsumerExtends(t *testing.T) {
 // the first attempt.
 func TestCloseReleases(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()

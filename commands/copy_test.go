@@ -93,6 +93,7 @@ func TestRetryByACircle(t *testing.T) {
 // letters instead of cycling again.
 func TestDeadLettersInACircle(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	for _, queue := range []string{"a", "b", "alone"} {
 		b.declare(queue, commands.Standard, commands.PolicyPatch{

@@ -134,6 +134,7 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 // once.
 func TestManySweepersDoNotDeadlock(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	for range 4 {
 		serve(t, b.pool, commands.Config{})

@@ -18,6 +18,7 @@ import (
 // Expired leases are detected no matter how many unexpired leases precede them.
 func TestShortLeasesExpireBehindLongOnes(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	for _, q := range []string{"long", "short"} {
 		b.declare(q, commands.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Duration(0))}})
@@ -84,6 +85,7 @@ func loseConnectionAtNack(t *testing.T, b broker) {
 // through the broker nor from SQL.
 func TestPublishAndNotify(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{})
@@ -107,6 +109,7 @@ func TestPublishAndNotify(t *testing.T) {
 // last attempt. The log has one event for each settlement.
 func TestNackStormBacksOff(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	const messages, attempts = 1000, 3
 	b.declare("q", commands.Standard, commands.PolicyPatch{
@@ -155,6 +158,7 @@ func TestNackStormBacksOff(t *testing.T) {
 // a FIFO key expires, the next one is delivered. An expired message is never delivered, even if no sweeper is running.
 func TestEachMessageHasItsOwnTimers(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
@@ -189,6 +193,7 @@ func TestEachMessageHasItsOwnTimers(t *testing.T) {
 // Messages of a FIFO key have no priority. No queue accepts a priority out of range.
 func TestPriorityIsBounded(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
@@ -215,6 +220,7 @@ func TestPriorityIsBounded(t *testing.T) {
 // delays no other message.
 func TestAttemptsBeyondTheLimit(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
@@ -251,6 +257,7 @@ func TestAttemptsBeyondTheLimit(t *testing.T) {
 // Only one delivery of a FIFO key is in flight, however many consumers poll.
 func TestOneDeliveryPerKeyInFlight(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
 	const messages = 50

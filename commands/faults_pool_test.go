@@ -28,6 +28,7 @@ import (
 // has the same effect.)
 func TestCommandsThroughPoolers(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	for _, mode := range []pgx.QueryExecMode{
 		pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeCacheDescribe, pgx.QueryExecModeDescribeExec,
 	} {
@@ -136,6 +137,7 @@ func askEverything(t *testing.T, pool *pgxpool.Pool, id eventstore.MessageID) {
 // settings are a conflict.
 func TestConcurrentDeclarations(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
 	var (

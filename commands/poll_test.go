@@ -50,6 +50,7 @@ func TestG8BadPolls(t *testing.T) {
 // The first delivery is attempt 1, and has all fields of the publish.
 func TestFirstDeliveryIsAttemptOne(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	before := time.Now().Add(-time.Minute)
@@ -107,6 +108,7 @@ func (b broker) waitWaiting() {
 // Without any wake-up a waiting poll finds the message within a second.
 func TestFallbackPollFindsMessages(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	got := make(chan []commands.Delivery)
@@ -275,6 +277,7 @@ func settleSome(deliveries []commands.Delivery) commands.SettleRequest {
 // Higher priorities come first. With ageing, no message waits for ever.
 func TestHigherPrioritiesComeFirst(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	for _, p := range []int{0, 5, 9, 3} {
@@ -295,6 +298,7 @@ func TestHigherPrioritiesComeFirst(t *testing.T) {
 // Priority ageing also applies to messages copied through a link, even if they are the oldest of their priority.
 func TestPriorityAgeingAppliesToCopies(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("from", commands.Standard, commands.PolicyPatch{})
 	b.declare("aged", commands.Standard, commands.PolicyPatch{PriorityAgeing: new(10 * time.Millisecond)})

@@ -187,6 +187,7 @@ func TestDedupTellsFieldsApart(t *testing.T) {
 // message.
 func TestConcurrentDuplicatesGetOneID(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	var (
@@ -231,6 +232,7 @@ func TestConcurrentDuplicatesGetOneID(t *testing.T) {
 // Payloads are delivered byte for byte, and headers keep their names.
 func TestPayloadBytesSurvive(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	all := make([]byte, 256)
@@ -325,6 +327,7 @@ func TestPublishWaitsForHeldDedup(t *testing.T) {
 // must still be recognized as a duplicate.
 func TestDedupOutlivesBusyRepeat(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
 	failFast := serve(t, b.pool, commands.Config{PublishWait: 50 * time.Millisecond})
@@ -355,6 +358,7 @@ func TestDedupOutlivesBusyRepeat(t *testing.T) {
 // counting as a duplicate.
 func TestNoDuplicateOfRefused(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
 	b.publish("f", commands.Message{DedupID: "used", Payload: []byte("other")})

@@ -313,6 +313,7 @@ func TestTwoRecoveriesAtOnce(t *testing.T) {
 // A message's time to live ends with its death. A recovered message has none, or a new one.
 func TestTTLDoesNotTravelIntoTheDeadLetters(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	modes(t, func(t *testing.T, b broker) {
 		b.publish("q",
 			commands.Message{RoutingKey: "a", Payload: []byte("1"), TTL: brief},

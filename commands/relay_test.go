@@ -136,6 +136,7 @@ func TestRelayRefusals(t *testing.T) {
 // not skip it. A rollback does not delay the relay.
 func TestRelaySeesLateCommits(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := still(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")

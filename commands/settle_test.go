@@ -212,6 +212,7 @@ func TestSettlementsOfOneDeliveryMeet(t *testing.T) {
 // The old receipt of an earlier consumer changes nothing.
 func TestStaleReceiptIsRejected(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
@@ -247,6 +248,7 @@ func TestStaleReceiptIsRejected(t *testing.T) {
 // A lease has ended when its time is over, even before a sweep.
 func TestReceiptExpiresBeforeTheSweep(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	running := setup(t)
 	running.stop() // stop the broker, so that no sweeper handles the expired lease
 	b := running
@@ -355,6 +357,7 @@ func TestNackRetryPolicy(t *testing.T) {
 // A retry with a delay, at the last attempt, dead-letters the message at once.
 func TestLastAttemptIgnoresRetryDelay(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
 	b.publishTexts("q", "", "x")

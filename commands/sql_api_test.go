@@ -151,6 +151,7 @@ func TestG3SettlingTwice(t *testing.T) {
 // While the head of a FIFO key is in flight, no other message of the key is delivered.
 func TestInvisibleHeadBlocksItsKey(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{"base_delay": "0 s", "max_delay": "0 s"}', 'test')`)
 	exec(t, pool, `select leat.publish('f', convert_to(n::text, 'UTF8'), 'k') from generate_series(1, 3) n`)
@@ -187,6 +188,7 @@ func TestG4OpenPublishHidesNothing(t *testing.T) {
 // content is refused.
 func TestDuplicateFromSQLGetsStoredID(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	first := texts(t, pool, `select leat.publish('q', 'x', dedup_id => 'd')::text`)
@@ -199,6 +201,7 @@ func TestDuplicateFromSQLGetsStoredID(t *testing.T) {
 // A nack with a delay, at the last attempt, dead-letters the message at once.
 func TestLastAttemptDeadLettersFromSQL(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"max_deliveries": 1}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'x')`)

@@ -147,6 +147,7 @@ func TestG7RepeatableRead(t *testing.T) {
 // While a session holds an old snapshot, vacuum cannot remove the old versions of the row with a stream's end offset. A
 // publish must not get slower, because it finds the greatest offset at once.
 func TestStreamUnderHeldHorizon_Cost(t *testing.T) { // not parallel: it counts what the database reads
+	periodic(t)
 	b := setup(t)
 	b.stop() // a sweeper would also read index entries
 	b.Broker = commands.New(commands.Config{Pool: b.pool})

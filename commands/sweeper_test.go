@@ -32,6 +32,7 @@ func eventually(t *testing.T, pool *pgxpool.Pool, want, sql string) {
 // dead letters, where messages do not expire.
 func TestExpiredMessageIsDeadLettered(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'fifo', '{"dead_letter_expired": true, "circuit": false}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'long', 'k', expires_at => clock_timestamp() + interval '1 hour')`)

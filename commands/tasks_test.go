@@ -16,10 +16,10 @@ import (
 
 var (
 	periodicTests  sync.Map // keyed by test name
-	alwaysPeriodic = regexp.MustCompile(`^(Benchmark|TestFS?\d)|G[1-9]|_System$`)
+	alwaysPeriodic = regexp.MustCompile(`^Benchmark|G[1-9]|_System$`)
 )
 
-// periodic makes the brokers of a test and its subtests repeat their tasks, as they do in guarantee, fault and system
+// periodic makes the brokers of a test and its subtests repeat their tasks, as they do in guarantee and system
 // tests. Elsewhere a task runs only when the test asks for it, so that no test races with one by accident.
 func periodic(t testing.TB) {
 	t.Helper()
