@@ -14,7 +14,7 @@ func Statements() []string {
 		appendResealedSQL, sealOfSQL, format1EndSQL, insertSealSQL, markFormat1SQL, notResealedSQL, renumberSQL, resealedBlockSQL, transactionsSQL,
 		segmentsSQL, segmentsOfSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedSQL, recordRewritesSQL,
 		expiredSegmentsSQL, pruneSegmentSQL, rootsSQL, unsignedSQL, beginOriginSQL, saveCheckpointSQL, lastCheckpointSQL, declarationsSQL,
-		spansSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeFromSQL,
+		spansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeFromSQL,
 		droppedSQL, anySealSQL, acceptKeptSQL, lockCompactionSQL, sameLogSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, dueSQL, firstPositionSQL, pruneHistorySQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, takeSnapshotSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealAtSQL, erasuresSQL, findArchiveSQL, noteArchiveSQL, takeOverArchiveSQL, wantCheckSQL, uncheckedSQL, wantKeptSQL, checkDiskSQL, tellSQL, enterSQL, leaveSQL, localSQL, markSQL, replayedSQL,
 	}
 }

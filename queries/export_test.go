@@ -30,7 +30,7 @@ func Statements() []string {
 	return []string{
 		aggregatePlansSQL, genericPlanSQL, customPlanSQL, batchEventsSQL, batchEventsBackSQL, batchWindowSQL, batchWindowBackSQL, endsSQL, restoreAcrossSQL, gapSQL, keptSpaceSQL, logBeginSQL, eventsBackSQL, windowBackSQL, beginningsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, deadBehindSQL, copiesSQL, deadLetterGroupsSQL, groupPlansSQL, deathsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
 		channelAtSQL, channelsAsOfSQL, circuitsAsOfSQL, deletedAtSQL, effectsSQL, channelNamesSQL, wrongConnectionsSQL, wrongLocksSQL, narrowSQL, wrongRightsSQL, wrongSettingsSQL, wrongSlotsSQL, wrongStandbysSQL, wrongTablesSQL, guaranteeSQL, findSQL, findWindowSQL, lastUntilSQL, messagesAsOfSQL, pageEndSQL, knownFromSQL, snapshotBackfillSQL, nowSQL, reachesSQL, settingsSQL, timeoutSQL, trimmedAtSQL,
-		appendedSQL, archiveSQL,
+		appendedSQL, archiveSQL, logIdentitySQL, showsReplicationSQL,
 		totalsSQL,
 		firstEventSQL, keyBackfillSQL, searchIndexSQL,
 		brokersSQL, consumersSQL, failuresSQL, statisticsSQL, totalStatisticsSQL, projectionsSQL, livePositionSQL, historySQL, horizonSQL, keyMessagesSQL, linkSQL, linksSQL, lockTimeoutSQL, lockViewsSQL, messagesSQL, plansSQL, pausesSQL, pointsSQL, pointOutcomeSQL, declaredPointsSQL, allPointsSQL, timeOfSQL, firstSinceSQL, relaySQL, relaysSQL, mirrorSQL, mirrorsSQL, mirrorsOfSQL, scheduleSQL, schedulesSQL, sessionsSQL,

@@ -42,7 +42,7 @@ func TestConsume(t *testing.T) {
 	began := readFrame[map[string]any](t, conn)
 	require.Equal(t, map[string]any{
 		"type": "consuming", "queue": "q", "mode": "standard", "prefetch": 100.0, "lease": "45s", "consumer": "me", "working": true, "flow": true,
-		"causes": true, "snooze": true, "stacks": true,
+		"causes": true, "snooze": true, "stacks": true, "log": s.sql("select leat.log_id()"),
 	}, began)
 
 	filtered := s.connect("/v1/queues/q/consume?routingKeys=a&routingKeys=b,c&prefetch=7&lease=2m&consumer=you", nil)
