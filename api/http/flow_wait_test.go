@@ -23,6 +23,7 @@ func (s site) awaited(id eventstore.MessageID, outcome, summary string) api.Flow
 func TestWaitingForAFlow(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
+	s.awaitCauses()                                        // the broker registers its projections after it has started
 	s.must(200, "POST", "/v1/projections/causes/stop", "") // stop indexing causes, so that queries must scan the log
 	s.declare("orders", `{"kind":"stream"}`)
 	for _, queue := range []string{"billing", "mails", "parked"} {
