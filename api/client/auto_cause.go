@@ -45,7 +45,7 @@ func WithCausesFrom(ctx context.Context, log domain.LogID, ids ...domain.Message
 		known[i] = handled.Message{Log: log, ID: id}
 	}
 	if log != "" {
-		ctx = handled.With(ctx, append(known, handled.In(ctx)...), func(m *handled.Message) handled.Message { return *m })
+		ctx = handled.With(ctx, slices.Concat(known, handled.In(ctx)), func(m *handled.Message) handled.Message { return *m })
 	}
 	return WithCauses(ctx, ids...)
 }
