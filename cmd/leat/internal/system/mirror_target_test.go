@@ -318,7 +318,9 @@ func TestMirrorsOfACopy(t *testing.T) {
 	m.publish(1)
 	m.caughtUp()
 
-	m.sql(`update leat.home set cluster = 0; select leat_core.notice_restore(true)`)
+	m.Stop(syscall.SIGTERM)
+	m.sql(`update leat.home set cluster = 0`) // as the manual marks a clone
+	m.Process = serveProcess(t, "--database-url", m.database)
 	m.publish(1)
 	m.fails("leat archive --takeover")
 	require.Contains(t, m.Leat("status"), "wait for a takeover")
