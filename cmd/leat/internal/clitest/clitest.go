@@ -32,7 +32,7 @@ func Main(m *testing.M, cli RunFunc) int {
 	// A developer's own settings must not reach the tests.
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
-		if strings.HasPrefix(name, "LEAT_") && name != pgserver.BinEnv && !forTests(name) {
+		if strings.HasPrefix(name, "LEAT_") && name != pgserver.BinEnv && !forTests(name) || name == programVariable {
 			_ = os.Unsetenv(name) // it fails only for an invalid name
 		}
 	}

@@ -19,8 +19,11 @@ import (
 // programDir holds the program, once it is built.
 var programDir string
 
-// builtProgram is a leat that was just built from this checkout. make check and CI name one, so that they link it once.
-var builtProgram = os.Getenv("LEAT_TEST_PROGRAM")
+// programVariable names a leat that was just built from this checkout. make check and CI set it, so that they link it once.
+const programVariable = "LEAT_TEST_PROGRAM"
+
+// builtProgram is read before Main removes the variable, of which leat would warn.
+var builtProgram = os.Getenv(programVariable)
 
 // Program returns the path of leat, built from this checkout once for all tests of the binary. It has the race detector
 // if the tests have it.
