@@ -42,7 +42,8 @@ export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapsh
   dedupId?: string
 }
 
-type Decide<T, S, More = unknown> = (history: HistoryAfter<T, S> & More) => (T | EventData<T>)[] | Promise<(T | EventData<T>)[]>
+type Decide<T, S> = (history: HistoryAfter<T, S>) => (T | EventData<T>)[] | Promise<(T | EventData<T>)[]>
+type DecideOnState<T, S> = (history: HistoryAfter<T, S> & { state: S }) => ReturnType<Decide<T, S>>
 
 /**
  * Makes an idempotent call. Once its outcome is unknown, it repeats the call until that succeeds or fails for good.
@@ -149,7 +150,7 @@ export class EventStore extends Transport {
   update<T = unknown, S = unknown>(
     stream: string,
     key: string,
-    decide: Decide<T, S, { state: S }>,
+    decide: DecideOnState<T, S>,
     options: Omit<UpdateOptions<S>, 'snapshot'> & { snapshots: Snapshots<T, S> },
   ): Promise<Published[]>
   /** Does the same with options, or with events that have their own headers. */
@@ -162,7 +163,7 @@ export class EventStore extends Transport {
   async update<T, S>(
     stream: string,
     key: string,
-    decide: Decide<T, S, { state: S }>,
+    decide: DecideOnState<T, S>,
     { snapshots, ...options }: UpdateOptions<S> & { snapshots?: Snapshots<T, S> } = {},
   ): Promise<Published[]> {
     if (!snapshots) {
