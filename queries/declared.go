@@ -54,7 +54,7 @@ from (
     cross join lateral leat_core.new_channel('', k.kind, k.mode, '{"id": 0, "epoch": 0, "declared_at": "epoch"}') n
 ) c
 left join leat.channels d on d.id = c.dead_letter_to
-order by c.name`
+order by c.name, c.kind, c.mode`
 
 const declaredLinksSQL = `-- queries.declaredLinks` + linkColumns + `
 order by l.id`
