@@ -1,7 +1,7 @@
 package system
 
 import (
-	"regexp"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -10,13 +10,15 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// A build reports the version in cmd/leat/VERSION. One by make also has a commit, which .ci/install checks.
+// A plain go build reports the version in cmd/leat/VERSION.
 func TestProgramReportsItsVersion(t *testing.T) {
 	t.Parallel()
 	version := strings.TrimSpace(clitest.ReadFile(t, "../../VERSION"))
-	leat := func(args ...string) string { return outputOf(t, clitest.Program(t), args...) }
-	require.Regexp(t, `^leat version `+regexp.QuoteMeta(version)+`\n(commit \S+\n)?$`, leat("version"))
-	require.Equal(t, "leat version "+version+"\n", leat("--version"))
-	require.Equal(t, version, clitest.Decode[struct{ Version string }](t, []byte(leat("version", "-o", "json"))).Version)
+	program := filepath.Join(t.TempDir(), "leat") // not clitest.Program, which make may have built
+	outputOf(t, "go", "build", "-ldflags=-w", "-o", program, "../..")
+	leat := func(args ...string) string { return outputOf(t, program, args...) }
+	require.Equal(t, "leat version "+version+"\n", leat("version"))
+	require.Equal(t, leat("version"), leat("--version"))
+	require.JSONEq(t, `{"version":"`+version+`"}`, leat("version", "-o", "json"))
 	require.Equal(t, version, clitest.Decode[struct{ Info struct{ Version string } }](t, []byte(leat("openapi"))).Info.Version)
 }
