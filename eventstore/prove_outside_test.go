@@ -17,7 +17,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// leafOf computes an event's Merkle leaf as docs/internals/architecture.md specifies, independently of Leat's
+// leafOf computes an event's Merkle leaf as eventstore/evidence/doc.go specifies, independently of Leat's
 // implementation.
 func leafOf(p *evidence.ProofEvent) []byte {
 	e, b := &p.Event, []byte{1}

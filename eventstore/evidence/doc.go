@@ -25,6 +25,16 @@
 // proves that the latest one extends the others. That is the one that the verifier reports, and that counts when you pass
 // the file as --checkpoint.
 //
+// # Leaves
+//
+// An event's leaf in the Merkle tree consists of these fields, big-endian:
+//
+//  1. the byte 1; position, time (Unix microseconds) and delivery as 64-bit numbers;
+//  2. kind, channel name and actor, each after a 32-bit length;
+//  3. offset, priority, due time and expiry, each a byte 0 if absent, or 1 and the number;
+//  4. message IDs, origin IDs and ranges, each after a 32-bit count;
+//  5. payload, routing key, headers, data and content type, each 0, or 1 and SHA-256(16-byte salt, value).
+//
 // # Checkpoints
 //
 //   - The first line of a checkpoint is the name of the log. A restored database gets a new name, and its checkpoints also

@@ -1,5 +1,3 @@
-// Package apptx runs the transactions that a client shares with the application's code, in the application's database.
-// The inboxes and the projector use it. docs/internals/client-tables.md explains the rules and the tables.
 package apptx
 
 import (

@@ -67,7 +67,7 @@ func Commit(salt Salt, value []byte) (d domain.Digest) {
 	return d
 }
 
-// AppendLeaf appends the leaf of an event. docs/internals/architecture.md specifies it; released proofs depend on it.
+// AppendLeaf appends the leaf of an event. eventstore/evidence/doc.go specifies it; released proofs depend on it.
 func AppendLeaf(b []byte, e *wire.Event, c *Commitments) []byte {
 	priority, messages := e.Priority, e.Messages
 	if e.Kind == published {

@@ -1,6 +1,6 @@
 """Effects in a PostgreSQL database that happen exactly once.
 
-The Go and TypeScript clients use the same table. docs/internals/client-tables.md explains its rows.
+The Go and TypeScript clients use the same table. api/internal/apptx/doc.go explains its rows.
 """
 
 from __future__ import annotations

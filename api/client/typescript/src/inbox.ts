@@ -1,4 +1,4 @@
-// docs/internals/client-tables.md explains the rows of an inbox.
+// api/internal/apptx/doc.go explains the rows of an inbox.
 
 import { createTable, type Database, expect, guard, quoted, transact } from './transaction.js'
 import type { Schemas } from './types.js'

@@ -1,0 +1,35 @@
+// Package apptx runs the transactions that a client shares with the application's code, in the application's database.
+// The inboxes and the projector use it. docs/reference/client-contract.md has the rules for the application.
+//
+// Inboxes and projectors keep a table each in that database. All clients write the same rows: this package and
+// api/client/projection in Go, _inbox.py and _offsets.py in Python, inbox.ts and offsets.ts in TypeScript. The tables never
+// change their columns, because older clients share them and the application's role may have no right to alter them.
+//
+// # The transaction
+//
+// Each client has one routine for a shared transaction. It notes PostgreSQL's transaction ID at the start, and commits only
+// if that transaction is still the current one, or has committed. If the application ends it, the routine begins another,
+// so that later statements can be rolled back too. A connection whose rollback fails is closed.
+//
+// api/client/python/tests/test_transactions.py runs one list of scenarios in every client, with every driver and mode.
+//
+// # Inbox rows
+//
+//	consumer    message            meaning
+//	NAME        17, 17@orders      a processed message, by its own ID and by that of its origin in a channel
+//	NAME        LOG:17             the same, in any log but the first
+//	NAME        a business key     a processed message with that key
+//	NAME        17#MARK            a recalled copy, with the value of its header leat-recall
+//	leat:NAME   adopted, log:LOG   the first log that the consumer has read
+//	leat:NAME   id:17, key:17      whether the row 17 stands for a message, a business key, or both
+//
+// The primary key lets only one log claim the row adopted. Both rows of the first log are dated 9999, so that pruning never
+// removes them. A row 17 with neither id:17 nor key:17 stands for both, and pruning keeps it as long as it keeps either.
+//
+// # Offset rows
+//
+//	point       partition   meaning
+//	NAME        n           the last applied message of partition n
+//	NAME        -1-n        the broker's last check of that partition
+//	leat:NAME   -1          the ID of the offsets' log, as the 64 bits of message_id; ignored while the point has no offsets
+package apptx
