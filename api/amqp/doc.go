@@ -38,6 +38,9 @@
 //     message.
 //   - An expiry or the end of a delay takes a transaction of its own, about 20 ms after the publish at the earliest. A TTL
 //     or delay below 250 ms that a SQL caller sets on a message can be up to 250 ms late.
+//   - Two bindings that differ only in arguments that do not affect routing are the same binding.
+//   - if-empty also counts unacked and delayed messages. For if-unused and auto-delete, a queue is in use while it has a
+//     mirror, or while another client holds one of its messages.
 //   - A CC or BCC header that is not an array is ignored. RabbitMQ closes the channel.
 //   - Connections cache exchanges. If you delete one and declare it again as internal, connections to other brokers can
 //     still publish to it for about 10 s.

@@ -15,5 +15,8 @@
 // that keeps its rows also waits for transactions of other databases. A broker that freezes in the middle of a statement
 // keeps its locks until its connection ends.
 //
+// Without pg_logical_emit_message, a row lock makes a repeated ack durable instead. Without pg_read_file, the doctor does not
+// know how much memory the server has. doctor_hosting.go lists the other functions that a hosted service may refuse.
+//
 // Reading order: config.go, server.go, broker.go, maintenance.go, doctor.go, first_admin.go, certificates.go, readiness.go, telemetry.go, database.go.
 package server

@@ -58,6 +58,20 @@
 // commits, and leat.archive_restore keeps brokers away until the last one (TestRestoreResumes).
 // Memory holds two chunks, and an entry for each channel that ever existed.
 //
+// # Parquet columns
+//
+//	position, delivery, offset                      int64
+//	at, dueAt, expiresAt                            timestamp (microseconds, UTC)
+//	kind, channel, actor, routingKey, contentType   string
+//	messageIds, originMessageIds                    list of int64
+//	messageRanges                                   list of int64 pairs (first, last)
+//	priority                                        int32
+//	payload                                         binary, as published
+//	headers, data                                   JSON string
+//
+// Only position, at and kind are never null. Row groups hold up to about 100,000 events or 32 MiB, with min/max statistics
+// on all columns except payload, headers and data.
+//
 // # The manifest and the indexes
 //
 //   - When the manifest of a continuous archive passes 256 KiB, its entries move to immutable files manifest-*.json. It
@@ -77,7 +91,9 @@
 //
 // Besides its interval, a run starts after a million positions, at the end of a partition, and after an erasure. A young
 // archive waits only a second for each file that it has, so that an operator sees at once whether it works. The background
-// check reads all files once in 720 intervals, at no more than 1 MiB/s.
+// check reads all files once in 720 intervals, at no more than 1 MiB/s. Files are also checked before their partition is
+// dropped or compacted, and again before retention drops the events that the compaction kept. A running broker repairs damaged
+// parts of the manifest too.
 //
 // While an erasure is pending, leat.archive_erasures holds its selector, so interrupting it does not withdraw it. Pending
 // erasures share the rewrite of a file, and new events wait meanwhile. If a damaged file keeps the archive from applying what

@@ -17,7 +17,7 @@ import (
 	"leat/eventstore/wire"
 )
 
-// The Parquet schema that docs/operations/archives.md documents.
+// The Parquet schema that doc.go documents.
 const tableColumns = `message columns {
 	required int64 position (INT(64,true));
 	required int64 at (TIMESTAMP(isAdjustedToUTC=true,unit=MICROS));
