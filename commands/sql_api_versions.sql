@@ -177,7 +177,10 @@ begin
     if not found and entries is not null then
         return query
         select c.version, c.stream_offset, c.message_id, c.payload, c.content_type, c.headers, c.at, leat_core.cause_ids(c.causes)
-        from leat_core.key_contents(entries) c
+        from (
+            select array_agg(coalesce(k.origin_id, k.message_id)), case when count(k.copied) > 0 then array_agg(k.copied) end from unnest(entries) k
+        ) a (origins, copies)
+        cross join lateral leat_core.key_contents(entries, a.origins, a.copies) c
         where c.at is not null;
     end if;
 end

@@ -42,7 +42,7 @@ $$;
 -- zip the result with their arrays using ROWS FROM. A row is all null if the log has no such event.
 create function leat_core.contents_at(places bigint[])
 returns table (at timestamptz, channel_id integer, content_type text, headers jsonb, payload bytea, causes jsonb)
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
+language plpgsql stable strict set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 begin
     return query
     select e.at, e.channel_id, e.content_type, e.headers, e.payload, e.data -> 'causedBy'

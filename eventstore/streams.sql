@@ -16,7 +16,8 @@ create function leat_core.find_start(
     out epoch        bigint,
     out first_offset bigint,
     out end_offset   bigint,
-    out next_offset  bigint
+    out next_offset  bigint,
+    out audited      boolean
 )
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -28,6 +29,7 @@ begin
     end if;
     channel := leat_core.live_channel(stream, kind => 'stream');
     channel_id := channel.id;
+    audited := channel.audited;
     epoch := leat_core.epoch_of(channel.id, channel.epoch);
     first_offset := coalesce((select s.first_offset from leat.streams s where s.channel_id = find_start.channel_id), 0);
     end_offset := (select e.next_offset from leat.stream_ends e where e.channel_id = channel.id);
@@ -61,8 +63,10 @@ $$;
 -- Returns the current epoch (generation of offsets) of a channel. declared is the epoch of its declaration, which is
 -- valid until the first restore of the database.
 create function leat_core.epoch_of(channel integer, declared bigint) returns bigint
-language sql stable set search_path = '' as $$
-    select coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), declared)
+language plpgsql stable set search_path = '' set enable_seqscan = off as $$
+begin
+    return coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), declared);
+end
 $$;
 
 -- Returns the first offset in [low, high) whose message was published at or after moment, or whose event is at or after

@@ -37,21 +37,18 @@ language sql stable as $$
 $$;
 
 -- Returns the given entries of a versioned stream's key index with their content, in order. The timestamp column "at"
--- is null for an entry without content, such as a tombstone. Messages in the same closed (finished) partition are read
--- together.
-create function leat_core.key_contents(entries leat.stream_keys[])
+-- is null for an entry without content, such as a tombstone. Messages in the same closed partition are read together.
+-- origins has the position of each entry's payload, and copies the column copied of each, or is null if none is a copy.
+create function leat_core.key_contents(entries leat.stream_keys[], origins bigint[], copies bigint[])
 returns table (version bigint, stream_offset bigint, message_id bigint, origin_id bigint, routing_key text,
     payload bytea, content_type text, headers jsonb, at timestamptz, causes jsonb)
 language sql stable as $$
     select m.version, m.place, m.id, m.origin, m.key, m.payload,
         case when m.at is not null then coalesce(m.content_type, 'application/json') end,
-        case when m.at is not null then coalesce(m.headers, '{}') || coalesce(m.overlay, '{}') end,
+        case when m.at is not null then coalesce(m.headers || m.overlay, m.headers, m.overlay, '{}') end,
         case when m.at is null or m.copied is null then m.at else m.copied_at end,
         m.causes
-    from (
-        select array_agg(coalesce(k.origin_id, k.message_id)), case when count(k.copied) > 0 then array_agg(k.copied) end from unnest(entries) k
-    ) a (origins, copies)
-    cross join lateral rows from (unnest(entries), leat_core.contents_at(a.origins), leat_core.contents_at(a.copies))
+    from rows from (unnest(entries), leat_core.contents_at(origins), leat_core.contents_at(copies))
         m (version, place, id, origin, copied, channel, key, at, source, content_type, headers, payload, causes,
             copied_at, target, no_type, overlay, no_payload, no_causes)
 $$;

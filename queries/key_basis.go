@@ -6,7 +6,7 @@ import (
 )
 
 // keyBasis is a token that shows whether an application's snapshot of a routing key still matches the key's history.
-// projections/key_basis.sql describes its elements.
+// projections/key_page.sql describes its elements.
 type keyBasis []int64
 
 const keyBasisLength = 4

@@ -28,6 +28,8 @@ type StreamPage struct {
 	// Next is where the next page begins. The page may be empty although later messages
 	// match the pattern: read on until End.
 	Next eventstore.Offset
+
+	Audited bool // the stream's policy asks for this read to be recorded, with commands.Broker.NoteRead
 }
 
 const streamSQL = `-- queries.stream
@@ -35,16 +37,18 @@ select f.channel_id,
        f.epoch,
        f.first_offset,
        f.end_offset,
-       f.next_offset
+       f.next_offset,
+       f.audited
 from leat_core.find_start($1, $2, $3, $4, nullif($5::bigint, 0)) f`
 
 // stream is a stream with its bounds, and the offset where reading begins.
 type stream struct {
-	id    eventstore.ChannelID
-	epoch eventstore.Position
-	first eventstore.Offset
-	end   eventstore.Offset
-	next  eventstore.Offset
+	id      eventstore.ChannelID
+	epoch   eventstore.Position
+	first   eventstore.Offset
+	end     eventstore.Offset
+	next    eventstore.Offset
+	audited bool
 }
 
 // StreamMessages reads a page of a stream. If it cannot begin at Start, the error is
@@ -61,7 +65,7 @@ func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilte
 		if err != nil {
 			return err
 		}
-		page = StreamPage{Epoch: s.epoch, First: s.first, End: s.end, Next: s.next}
+		page = StreamPage{Epoch: s.epoch, First: s.first, End: s.end, Next: s.next, Audited: s.audited}
 		if err := page.fill(ctx, conn.Conn(), s, f.Pattern, limit); err != nil || page.Next > s.next || s.next == s.end {
 			return err
 		}
@@ -129,7 +133,7 @@ func findStream(ctx context.Context, tx querier, name string, start eventstore.S
 		return stream{}, err
 	}
 	return pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (s stream, err error) {
-		err = row.Scan(&s.id, &s.epoch, &s.first, &s.end, &s.next)
+		err = row.Scan(&s.id, &s.epoch, &s.first, &s.end, &s.next, &s.audited)
 		return s, err
 	})
 }

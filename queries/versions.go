@@ -1,11 +1,14 @@
 package queries
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
@@ -36,77 +39,28 @@ type KeyPage struct {
 	// Basis and SnapshotValid are set only if the filter has a Snapshot.
 	Basis         string
 	SnapshotValid bool
+
+	Audited bool // the stream's policy asks for this read to be recorded, with commands.Broker.NoteRead
 }
 
-// keyRowSQL has the columns of a message, for the index row k and its content c.
-const keyRowSQL = `
-           k.stream_offset is not null and c.at is not null as kept,
-           coalesce(k.routing_key, '') as routing_key,
-           coalesce(k.version, 0) as version,
-           coalesce(k.stream_offset, 0) as stream_offset,
-           coalesce(k.message_id, 0) as message_id,
-           coalesce(k.origin_id, k.message_id, 0) as origin_id,
-           c.payload,
-           coalesce(c.content_type, '') as content_type,
-           c.headers,
-           coalesce(c.at, 'epoch') as at,
-           c.causes,
+// keyMessageSQL has the columns that keyMessage scans, for the index row k and its content c. before is the size of the
+// page's earlier messages.
+const keyMessageSQL = `
+           k.version, k.stream_offset, k.message_id, k.origin_id, c.payload, c.content_type, c.headers, c.at, c.causes,
            coalesce(sum(coalesce(octet_length(c.payload), 0) + pg_column_size(c.headers))
                over (page rows between unbounded preceding and 1 preceding), 0) as before`
 
-// keySQL reads a page of a routing key's messages. Versions can be missing because of erasure or retention. Retention
-// leaves a tombstone (a row of leat.stream_keys without a message), but erasing the key's last message moves that
-// tombstone to the erased version. So in a trimmed stream, the query takes a tombstone at any version as a sign that
-// retention removed the key's first messages.
+// keySQL reads a page of a routing key's messages. Each row begins with the state of the key, and there is at least one.
 const keySQL = `-- queries.Key
-with ends as materialized (
-    select s.id,
-           coalesce((select h.version from leat_core.key_head(s.id, $2) h), 0) as head,
-           coalesce(l.first, 1) as first,
-           p.spent,
-           case when l.first > p.highest + 1 and (select t.first_offset > 0 from leat.streams t where t.channel_id = s.id) then (
-               select l.first - 1 from leat.stream_keys k where k.channel_id = s.id and k.routing_key = $2 and k.stream_offset is null
-               order by k.version
-               limit 1) end as trimmed
-    from leat_core.versioned_stream($1) s
-    left join lateral (
-        select k.version + (k.stream_offset is null)::integer
-        from leat.stream_keys k
-        where k.channel_id = s.id and k.routing_key = $2
-        order by k.version
-        limit 1) l (first) on true
-    cross join lateral (
-        select array_agg(array[v.version, v.highest]) as spent, coalesce(max(v.highest) filter (where v.version in (0, v.highest)), 0) as highest
-        from leat_core.spent_of(s.id, $2) v
-        where exists (select from leat.spent_versions a where a.channel_id = s.id)) p
-), verdict as materialized (
-    select b.basis, b.valid
-    from ends e, leat_core.key_basis(e.id, $2, e.head, coalesce(e.trimmed, 0), e.spent, $7::bigint, $8::bigint[]) b
-    where $7 is not null
-)
 select m.*
 from (
-    select e.head, e.first, coalesce(e.trimmed, 0), e.spent, (select v.basis from verdict v), (select v.valid from verdict v) is true,` + keyRowSQL + `
-    from ends e
-    cross join lateral (
-        select array(
-            (select k from leat.stream_keys k
-            where not $4 and k.channel_id = e.id and k.routing_key = $2 and k.version >= greatest($3::bigint, e.first)
-            order by k.version
-            limit $5::integer)
-            union all
-            (select k from leat.stream_keys k
-            where $4 and k.channel_id = e.id and k.routing_key = $2 and k.version <= least(nullif($3, 0), e.head)
-            order by k.version desc
-            limit $5))
-        offset 0
-    ) l (entries)
-    left join lateral leat_core.key_contents(l.entries) k on true
+    select p.head, p.first, p.trimmed, p.spent, p.basis, p.valid is true, p.audited,` + keyMessageSQL + `
+    from leat_core.key_page($1, $2, $3, $4, $5, $7, $8) p
+    left join lateral leat_core.key_contents(p.entries, p.origins, p.copies) k on true
     cross join lateral (select k.*) c
-    window page as (order by case when $4 then -k.version else k.version end)
+    window page as ()
 ) m
-where m.before < $6
-order by case when $4 then -m.version else m.version end`
+where m.before < $6`
 
 // Key reads a page of a key in a versioned stream.
 func (q *Queries) Key(ctx context.Context, stream, key string, f KeyFilter) (page KeyPage, err error) {
@@ -140,21 +94,23 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		basis   []int64
 		trimmed int64
 		spent   [][]int64
+		row     keyMessage
 	)
-	scan := func(row pgx.CollectableRow) (KeyHead, error) {
-		return scanKeyRow(row, &page.Version, &page.First, &trimmed, &spent, &basis, &page.SnapshotValid)
-	}
-	rows, err := plannedOnce(ctx, q.pool, scan, keySQL, stream, key, f.From, f.Backwards, limit, pageBytes, f.Snapshot, known)
+	state := []any{&page.Version, &page.First, &trimmed, &spent, &basis, &page.SnapshotValid, &page.Audited}
+	targets := row.targets(state...)
+	rows, _ := q.pool.Query(ctx, keySQL, stream, key, f.From, f.Backwards, limit, pageBytes, f.Snapshot, known)
+	_, err = pgx.ForEachRow(rows, targets, func() error {
+		clear(targets[:len(state)]) // all rows have the same state, so it is decoded only once
+		if m := row.message(key); m != nil {
+			page.Messages = append(page.Messages, m)
+		}
+		return nil
+	})
 	if err != nil {
 		return KeyPage{}, err
 	}
 	page.Basis = keyBasis(basis).String()
-	for _, r := range rows {
-		if r.Message != nil {
-			page.Messages = append(page.Messages, r.Message)
-		}
-	}
-	switch last := rows[len(rows)-1].Version; {
+	switch last := row.version.Int64; {
 	case f.Backwards && last > page.First:
 		page.Next = last - 1
 	case !f.Backwards && last > 0 && last < page.Version:
@@ -182,7 +138,7 @@ with recursive keys (id, n, key, next) as (
 )
 select m.*
 from (
-    select s.next, (select v.version from leat_core.key_state(s.id, s.key) v),` + keyRowSQL + `
+    select s.next, (select v.version from leat_core.key_state(s.id, s.key) v), k.routing_key,` + keyMessageSQL + `
     from keys s
     cross join lateral leat_core.key_head(s.id, s.key) k
     left join lateral leat_core.key_content(k.message_id, k.origin_id, k.copied) c on true
@@ -206,9 +162,12 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 	}
 	var following *string
 	scan := func(row pgx.CollectableRow) (KeyHead, error) {
-		var version int64
-		head, err := scanKeyRow(row, &following, &version)
-		head.Version = version
+		var (
+			head KeyHead
+			last keyMessage
+		)
+		err := row.Scan(last.targets(&following, &head.Version, &head.RoutingKey)...)
+		head.Message = last.message(head.RoutingKey)
 		return head, err
 	}
 	keys, err = plannedOnce(ctx, q.pool, scan, keysSQL, stream, from.text, limit, pageBytes)
@@ -218,17 +177,28 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 	return keys, next, wrap(err, "list the keys of stream %q", stream)
 }
 
-// scanKeyRow scans a row's leading columns into before, and then the columns of keyRowSQL.
-func scanKeyRow(row pgx.CollectableRow, before ...any) (KeyHead, error) {
-	var (
-		kept bool
-		m    eventstore.StreamMessage
-	)
-	err := row.Scan(append(before, &kept, &m.RoutingKey, &m.Version, &m.Offset, &m.MessageID, &m.OriginMessageID, &m.Payload,
-		&m.ContentType, &m.Headers, &m.PublishedAt, &m.CausedBy, nil)...)
-	head := KeyHead{KeyVersion: eventstore.KeyVersion{RoutingKey: m.RoutingKey, Version: m.Version}}
-	if kept {
-		head.Message = &m
+// keyMessage holds the columns of keyMessageSQL. A tombstone has only a version.
+type keyMessage struct {
+	version, offset, id, origin pgtype.Int8
+	payload, headers            []byte
+	causes                      []eventstore.MessageID
+	contentType                 pgtype.Text
+	at                          pgtype.Timestamptz
+}
+
+// targets returns the scan targets of a row whose leading columns go into leading.
+func (r *keyMessage) targets(leading ...any) []any {
+	return append(leading, &r.version, &r.offset, &r.id, &r.origin, &r.payload, &r.contentType, &r.headers, &r.at, &r.causes, nil)
+}
+
+// message returns the row's message, or nil if the log no longer has it.
+func (r *keyMessage) message(key string) *eventstore.StreamMessage {
+	if !r.offset.Valid || !r.at.Valid {
+		return nil
 	}
-	return head, err
+	return &eventstore.StreamMessage{
+		RoutingKey: key, Version: r.version.Int64, Offset: eventstore.Offset(r.offset.Int64),
+		MessageID: eventstore.MessageID(r.id.Int64), OriginMessageID: eventstore.MessageID(cmp.Or(r.origin.Int64, r.id.Int64)),
+		Payload: r.payload, ContentType: r.contentType.String, Headers: r.headers, PublishedAt: r.at.Time, CausedBy: slices.Clone(r.causes),
+	}
 }

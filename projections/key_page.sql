@@ -1,0 +1,183 @@
+-- Loads a key of a versioned stream, and checks whether an application's snapshot still matches the key's history. For
+-- that, a load returns a fingerprint of the history, called the basis, which the application stores with the snapshot.
+-- It is an array of:
+--
+--   1  the time at which the stream was declared, in microseconds
+--   2  the stream's epoch
+--   3  the number of erased versions of the key
+--   4  leat_core.erasure_mark when those were counted, or -1. While it stays the same, they are not counted again.
+
+-- Returns a page of a key's entries in leat.stream_keys, and the state of the key. Starting a statement costs more than
+-- reading a short history, so those for erased and trimmed versions run only if the key may have any.
+--
+--   from_version  the page's first version; 0: the oldest, or the newest if backwards
+--   head, first   the key's highest version, and the lowest that retention has not removed
+--
+-- leat_core.key_contents and leat_core.key_basis describe the others. If taken is null, so are basis and valid.
+create function leat_core.key_page(
+    stream text, key text, from_version bigint, backwards boolean, max_entries integer, taken bigint, known bigint[],
+    out entries leat.stream_keys[], out origins bigint[], out copies bigint[],
+    out head bigint, out first bigint, out trimmed bigint, out spent bigint[], out basis bigint[], out valid boolean, out audited boolean
+)
+language plpgsql stable set enable_seqscan = off set enable_sort = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
+declare
+    channel   record;
+    verdict   record;
+    messages  bigint;      -- the entries of a forward page that are not tombstones
+    restarted bigint := 0; -- the version after which the key began anew, because all its messages were erased or undone
+begin
+    select c.id, c.name, c.audited, c.declared_at, c.epoch as first_epoch,
+        coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = c.id), c.epoch) as epoch,
+        (select true from leat.spent_versions s where s.channel_id = c.id limit 1) as has_spent,
+        (select k.version + (k.stream_offset is null)::integer from leat.stream_keys k
+        where k.channel_id = c.id and k.routing_key = key
+        order by k.version
+        limit 1) as first
+    into channel
+    from leat.channels c
+    where c.name = stream and c.deleted_at is null and c.versioned;
+    if not found then
+        perform leat_core.versioned_stream(stream); -- raises the error
+    end if;
+    audited := channel.audited;
+    first := coalesce(channel.first, 1);
+    trimmed := 0;
+
+    if channel.has_spent then
+        select array_agg(array[s.version, s.highest]), coalesce(max(s.highest) filter (where s.version in (0, s.highest)), 0)
+        into spent, restarted
+        from leat_core.spent_of(channel.id, key) s;
+    end if;
+    -- Retention leaves a tombstone, but erasing the key's last message moves it to the erased version. So in a trimmed
+    -- stream, a tombstone at any version is a sign that retention removed the key's first messages.
+    if first > restarted + 1 then
+        trimmed := coalesce((
+            select first - 1 from leat.stream_keys k
+            where k.channel_id = channel.id and k.routing_key = key and k.stream_offset is null
+              and (select s.first_offset > 0 from leat.streams s where s.channel_id = channel.id)
+            order by k.version
+            limit 1), 0);
+    end if;
+
+    if backwards then
+        select array_agg(k.entry), array_agg(coalesce(k.origin_id, k.message_id)), case when count(k.copied) > 0 then array_agg(k.copied) end
+        into entries, origins, copies
+        from (
+            select k as entry, k.* from leat.stream_keys k
+            where k.channel_id = channel.id and k.routing_key = key and k.version <= coalesce(nullif(from_version, 0), 9223372036854775807)
+            order by k.version desc
+            limit max_entries) k;
+    else
+        select array_agg(k.entry), array_agg(coalesce(k.origin_id, k.message_id)), case when count(k.copied) > 0 then array_agg(k.copied) end,
+            count(k.stream_offset)
+        into entries, origins, copies, messages
+        from (
+            select k as entry, k.* from leat.stream_keys k
+            where k.channel_id = channel.id and k.routing_key = key and k.version >= greatest(from_version, first)
+            order by k.version
+            limit max_entries) k;
+    end if;
+    if not backwards and cardinality(entries) < max_entries then
+        head := (entries[cardinality(entries)]).version;
+    else
+        head := coalesce((select h.version from leat_core.key_head(channel.id, key) h), 0);
+    end if;
+    if taken is not null then
+        verdict := leat_core.key_basis(channel, key, head, messages = head and spent is null, trimmed, spent, taken, known);
+        basis := verdict.basis;
+        valid := verdict.valid;
+    end if;
+end
+$$;
+
+-- Returns a marker for detecting new erasures: the position of the latest one, which always advances because erasures
+-- commit in order. Closing a log partition also advances the marker.
+create function leat_core.erasure_mark() returns bigint
+language plpgsql stable set search_path = '' set enable_seqscan = off as $$
+begin
+    return (select greatest(max(e.position), leat_core.active_from() - 1) from leat_core.active_events() e
+        where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data));
+end
+$$;
+
+-- Counts the versions of a key from low to high that have no message, apart from those that a restore has undone.
+create function leat_core.count_erased(channel integer, key text, low bigint, high bigint, spent bigint[], out erased bigint)
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    select greatest(high - low + 1, 0) - count(k.stream_offset) into erased
+    from leat.stream_keys k
+    where k.channel_id = channel and k.routing_key = key and k.version >= low;
+    if spent is not null then
+        erased := erased - (
+            select count(distinct v) from generate_subscripts(spent, 1) n, generate_series(greatest(spent[n][1] + 1, low), least(spent[n][2], high)) v);
+    end if;
+end
+$$;
+
+-- Returns the current basis of a key, and whether an application's snapshot of the key is still valid. Arguments:
+--
+--   stream   its id, name, declared_at, first_epoch and epoch
+--   intact   the caller has seen a message for each version, so none is erased
+--   trimmed  the last version that retention has removed
+--   spent    the key's (version, highest) pairs from leat.spent_versions
+--   taken    the version at which the snapshot was taken
+--   known    the basis stored with the snapshot
+create function leat_core.key_basis(
+    stream record, key text, head bigint, intact boolean, trimmed bigint, spent bigint[], taken bigint, known bigint[],
+    out basis bigint[], out valid boolean
+)
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    channel  integer := stream.id;
+    declared bigint := extract(epoch from stream.declared_at) * 1000000;
+    span     bigint[];
+    low      bigint := trimmed + 1; -- where the key's present history begins
+    mark     bigint := -1;
+    erased   bigint;
+begin
+    valid := taken <= head;
+    if spent is not null then
+        foreach span slice 1 in array spent loop
+            if span[1] in (0, span[2]) then -- all messages of the key were erased, or undone by a restore
+                low := greatest(low, span[2] + 1);
+                span[1] := 0;
+            end if;
+            valid := valid and taken not between span[1] + 1 and span[2];
+        end loop;
+    end if;
+    -- A snapshot stored without a basis has an unknown age, so assume that it dates from the first stream of this name.
+    if known is null and taken > 0 and trimmed = 0 then
+        known := array[declared, stream.first_epoch, 0, 0];
+        valid := valid and not exists (select from leat.channels c where c.name = stream.name and c.id <> channel and c.versioned);
+    end if;
+
+    if head - low >= 100 then -- for fewer versions, a recount is cheaper than validating the cached erasure count
+        mark := leat_core.erasure_mark();
+    end if;
+    if mark >= 0 and (known[1], known[2], known[4]) = (declared, stream.epoch, mark) and valid then
+        erased := known[3];
+    elsif intact then
+        erased := 0;
+    else
+        erased := leat_core.count_erased(channel, key, low, head, spent);
+    end if;
+    basis := array[declared, stream.epoch, erased, mark];
+
+    if taken = 0 or not valid then
+        return;
+    elsif known is null then -- a snapshot of trimmed messages cannot be rebuilt, so accept it when in doubt
+        valid := leat_core.count_erased(channel, key, greatest(taken, low), head, spent) = 0;
+        return;
+    end if;
+    valid := known[1] = declared and (erased = known[3] or erased < known[3] and trimmed > 0);
+    if valid and known[2] <> stream.epoch then -- the stream was restored: the last message of the snapshot must predate that
+        valid := exists (
+            select from leat.past_epochs p
+            where p.channel_id = channel and p.epoch = known[2] and p.same_below > coalesce((
+                select k.stream_offset from leat.stream_keys k
+                where k.channel_id = channel and k.routing_key = key and k.version <= taken
+                order by k.version desc
+                limit 1), -1));
+    end if;
+end
+$$;
