@@ -17,8 +17,10 @@ $$;
 
 -- Returns the first offset that a point has not committed in all partitions.
 create function leat_core.point_next(p leat.points) returns bigint
-language sql stable set search_path = '' as $$
-    select min(c.next_offset) from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name
+language plpgsql stable set search_path = '' set enable_seqscan = off as $$
+begin
+    return (select min(c.next_offset) from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name);
+end
 $$;
 
 -- Raises an error if the point has a new generation (after a reset, skip or filter change) since the reader began, or
@@ -37,8 +39,10 @@ $$;
 -- Returns the generation (which each reset changes) that a point had when this transaction last called leat.read_point
 -- for it, or null.
 create function leat_core.last_read_generation(p leat.points) returns bigint
-language sql stable set search_path = '' as $$
-    select (nullif(current_setting('leat.points_read', true), '')::jsonb ->> (p.channel_id || '/' || p.name))::bigint
+language plpgsql stable set search_path = '' as $$
+begin
+    return (nullif(current_setting('leat.points_read', true), '')::jsonb ->> (p.channel_id || '/' || p.name))::bigint;
+end
 $$;
 
 -- Moves a cursor that the caller has locked past an offset.
@@ -154,7 +158,7 @@ comment on function leat.create_point is 'Creates a replication point at the beg
 create function leat.read_point(stream text, point text, max integer default 100)
 returns table (stream_offset bigint, routing_key text, version bigint, message_id bigint, payload bytea, content_type text, headers jsonb,
     published_at timestamptz, generation bigint, caused_by bigint[])
-language plpgsql security definer set search_path = '' set enable_seqscan = off set jit = off as $$
+language plpgsql security definer set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_generic_plan as $$
 declare
     p      leat.points := leat_core.find_point(stream, point, true);
     start  record := leat_core.find_start(stream, 'offset', leat_core.point_next(p));

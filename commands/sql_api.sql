@@ -149,8 +149,10 @@ end
 $$;
 
 create function leat.ack(queue text, receipts text[]) returns table (receipt text, result text)
-language sql security definer set search_path = '' as $$
-    select * from leat_core.settle_receipts(queue, receipts, 'ack', 'acked')
+language plpgsql security definer set search_path = '' as $$
+begin
+    return query select * from leat_core.settle_receipts(queue, receipts, 'ack', 'acked');
+end
 $$;
 comment on function leat.ack is 'Acks messages by their receipts. The result is acked, or what happened to the message instead, such as lease_expired.';
 

@@ -2,7 +2,7 @@
 
 -- Converts a causedBy JSON array to ids; null stays null.
 create function leat_core.cause_ids(causes jsonb) returns bigint[]
-language sql immutable as $$
+language sql stable as $$
     select case when causes is not null then translate(causes::text, '[]', '{}')::bigint[] end
 $$;
 

@@ -176,7 +176,7 @@ $$;
 
 -- Returns the failure policy of a point, with its defaults. Delays are in seconds.
 create function leat_core.failure_policy(p leat.points) returns jsonb
-language sql immutable as $$
+language sql stable as $$
     select jsonb_build_object(
         'maxAttempts', coalesce(p.failures -> 'maxAttempts', '5'),
         'parkIn', coalesce(p.failures ->> 'parkIn', ''),
