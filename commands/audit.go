@@ -12,11 +12,12 @@ import (
 	"leat/eventstore"
 )
 
+// auditedSQL hides its parameter from the planner in subqueries. Otherwise a plan for the given names would look cheaper
+// than the cached one, and PostgreSQL would plan each call.
 const auditedSQL = `-- commands.audited
-select c.id
-from leat.channels c
-where c.audited
-  and ('' = any ($1::text[]) or c.name = any ($1))`
+select c.id from leat.channels c where c.audited and (select '' = any ($1::text[]))
+union
+select c.id from leat.channels c where c.audited and c.name = any ((select $1)::text[])`
 
 const noteReadSQL = `-- commands.noteRead
 select leat_core.append('access.read', c.id, nullif($2, ''), null, jsonb_strip_nulls(jsonb_build_object('request', $3::text, 'message', $4::bigint)))
@@ -58,9 +59,9 @@ func (r *auditedReads) note(which read) {
 	r.noted[which] = time.Now()
 }
 
-// NoteRead audits a read that does not consume messages. Call it before the read: it appends an access.read event for
-// each of the channels that has auditing enabled. The channel "" means all channels. request is the operation ID in the
-// OpenAPI document, and message the requested message, or 0.
+// NoteRead audits a read that does not consume messages. Call it before the messages leave the broker: it appends an
+// access.read event for each of the channels that has auditing enabled. The channel "" means all channels. request is
+// the operation ID in the OpenAPI document, and message the requested message, or 0.
 func (b Broker) NoteRead(ctx context.Context, actor, request string, message eventstore.MessageID, channels ...string) error {
 	if slices.ContainsFunc(channels, func(name string) bool { return !check.Storable(name) }) {
 		return nil // the name is invalid, so no channel has it

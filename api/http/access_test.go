@@ -694,4 +694,21 @@ func TestAuditedChannels(t *testing.T) {
 	require.Len(t, reads(), 8)
 	app.must(200, "GET", "/v1/messages/"+copied.String()+"/history", "")
 	require.Len(t, reads(), 9)
+
+	// The query of a page finds out itself whether the stream is audited, even if no broker has heard of the change.
+	admin.declare("v", `{"kind":"stream","policy":{"versioned":true}}`)
+	admin.publish("v", `{"payload":1,"routingKey":"k"}`)
+	app.must(200, "GET", "/v1/streams/v/keys/k", "", client)
+	app.must(200, "GET", "/v1/streams/v/messages", "", client)
+	require.Len(t, reads(), 9)
+	_, err := admin.pool.Exec(t.Context(), `update leat.channels set audited = true where name = 'v'`)
+	require.NoError(t, err)
+	app.must(200, "GET", "/v1/streams/v/keys/k", "", client)
+	app.must(200, "GET", "/v1/streams/v/messages", "", client)
+	app.must(200, "GET", "/v1/streams/v/keys/unknown", "", header{"Leat-Client": "empty"})
+	app.must(200, "GET", "/v1/streams/v/keys/k?snapshot=7", "", header{"Leat-Client": "outdated"})
+	app.must(422, "GET", "/v1/streams/v/keys/k?basis=x", "", header{"Leat-Client": "refused"})
+	require.Equal(t, []string{
+		"v readKey app/web", "v readStream app/web", "v readKey app/empty", "v readKey app/outdated", "v readKey app/refused",
+	}, reads()[9:])
 }

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"time"
@@ -173,6 +174,16 @@ func (s *server) noteRead(c *call, id eventstore.MessageID, channels ...string) 
 		return nil
 	}
 	return s.Commands.NoteRead(c.ctx(), c.actor, c.op.id, id, channels...)
+}
+
+// notePage records the read of a page whose own query has found out whether the channel is audited, which saves other
+// channels a round trip. A query that failed with readErr has not, so the attempt is checked and recorded as usual. The
+// page may be sent only if notePage returns nil.
+func (s *server) notePage(c *call, audited bool, readErr error) error {
+	if !audited && readErr == nil {
+		return nil
+	}
+	return cmp.Or(readErr, s.noteRead(c, 0, c.channel))
 }
 
 // messageID reads the {id} of the path. For text that is not an id, the error is message_not_found.

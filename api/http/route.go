@@ -29,7 +29,7 @@ type operation struct {
 	summary       string
 	description   string // further text after the summary
 	hot           bool   // requests are logged at debug level
-	readsMessages bool   // the route returns messages without consuming them
+	readsMessages bool   // the route returns messages without consuming them, and leaves the audit to server.admit
 	safe          bool   // the request changes nothing, although its method is POST
 	cacheable     bool   // responses depend only on the user's rights, and may be cached (server.serveCached)
 	socket        bool   // the route serves WebSockets, and also sends refusals over them

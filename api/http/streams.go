@@ -10,7 +10,7 @@ import (
 )
 
 var readStreamDoc = operation{
-	id: "readStream", summary: "Read a stream in pages, without waiting for new messages", readsMessages: true,
+	id: "readStream", summary: "Read a stream in pages, without waiting for new messages",
 	query: []parameter{
 		query[string]("from", "earliest (the default), latest, an offset, or a time (RFC 3339)"),
 		query[int64]("epoch", "epoch of the offset; the request is refused if the stream has another epoch now"),
@@ -37,7 +37,7 @@ func (s *server) readStream(c *call) error {
 		return err
 	}
 	page, err := s.Queries.StreamMessages(c.ctx(), c.name(), queries.StreamFilter{Start: start, Pattern: pattern, Limit: limit})
-	if err != nil {
+	if err := s.notePage(c, page.Audited, err); err != nil {
 		return err
 	}
 	wire := api.StreamPage{

@@ -34,7 +34,7 @@ func (s *server) listKeys(c *call) error {
 }
 
 var readKeyDoc = operation{
-	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", readsMessages: true, hot: true,
+	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", hot: true,
 	query: []parameter{
 		query[int64]("from", "version of the page's first message; default: the oldest, or the newest with backwards"),
 		query[bool]("backwards", "newest first; default false"),
@@ -61,7 +61,7 @@ func (s *server) readKey(c *call) error {
 		return err
 	}
 	page, err := s.Queries.Key(c.ctx(), c.name(), key, filter)
-	if err != nil {
+	if err := s.notePage(c, page.Audited, err); err != nil {
 		return err
 	}
 	wire := api.KeyPage{Version: page.Version, First: page.First, Next: page.Next, Gaps: page.Gaps, Messages: make([]api.StreamMessage, len(page.Messages))}
