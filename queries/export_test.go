@@ -40,7 +40,7 @@ func Statements() []string {
 		causesIndexSQL, timeAtSQL, firstEventsSQL, logPartsSQL, unindexedCausesSQL, arrivalsSQL, arrivalsAtSQL, nextEventSQL, claimsSQL, claimsBetweenSQL, channelLifeSQL, nearChangesSQL, lateChangesSQL, effectCountsSQL,
 		archivedToSQL, erasedSinceSQL, orphansSQL, eventAtSQL, channelThenSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL, vhostsSQL,
-		republishSQL, republishesSQL, statusSQL, streamIDSQL, excerptsSQL, stepsOfPointsSQL, obstaclesSQL, streamSQL, viewsAliveSQL, windowSQL,
+		republishSQL, republishesSQL, statusSQL, pointSQL, excerptsSQL, stepsOfPointsSQL, obstaclesSQL, streamSQL, viewsAliveSQL, windowSQL,
 	}
 }
 

@@ -14,10 +14,6 @@ import (
 	"leat/queries/internal/align"
 )
 
-const streamIDSQL = `-- queries.streamID
-select f.channel_id
-from leat_core.find_start($1) f`
-
 // pointColumnsSQL selects a replication point's state, with the age of its oldest uncommitted message. That message is
 // at the lowest offset of all partitions, or at the start of the stream. If it is a copy, it shares a log row with
 // other copies, and that row may begin at a lower offset.
@@ -59,9 +55,13 @@ left join lateral (
 ) f on true`
 
 const pointsSQL = `-- queries.Points` + pointColumnsSQL + `
-where c.id = $1
-  and ($2::text is null or p.name = $2)
+where c.id = ` + channelByNameSQL + `
 order by p.name`
+
+const pointSQL = `-- queries.Point` + pointColumnsSQL + `
+where c.id = ` + channelByNameSQL + ` and p.name = $2`
+
+const channelByNameSQL = `(select n.id from leat.channels n where n.name = $1 and n.deleted_at is null)`
 
 const allPointsSQL = `-- queries.AllPoints` + pointColumnsSQL + `
 where c.deleted_at is null
@@ -76,7 +76,7 @@ func (q *Queries) AllPoints(ctx context.Context) ([]eventstore.Point, error) {
 // Points lists the replication points of a stream by name, with the members that read with
 // them now.
 func (q *Queries) Points(ctx context.Context, stream string) ([]eventstore.Point, error) {
-	points, err := q.points(ctx, stream, nil)
+	points, err := q.points(ctx, pointsSQL, stream)
 	return points, wrap(err, "list points of %q", stream)
 }
 
@@ -86,7 +86,7 @@ func (q *Queries) Point(ctx context.Context, stream, name string) (eventstore.Po
 	if checkText("point", name) != nil {
 		return eventstore.Point{}, missing
 	}
-	points, err := q.points(ctx, stream, &name)
+	points, err := q.points(ctx, pointSQL, stream, name)
 	if err == nil && len(points) == 0 {
 		err = missing
 	}
@@ -96,20 +96,15 @@ func (q *Queries) Point(ctx context.Context, stream, name string) (eventstore.Po
 	return points[0], nil
 }
 
-func (q *Queries) points(ctx context.Context, stream string, name *string) ([]eventstore.Point, error) {
-	missing := eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", stream)
+func (q *Queries) points(ctx context.Context, sql, stream string, args ...any) ([]eventstore.Point, error) {
 	if checkText("stream", stream) != nil {
-		return nil, missing
+		return nil, eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", stream)
 	}
-	rows, err := q.pool.Query(ctx, streamIDSQL, stream)
-	if err != nil {
-		return nil, err
+	points, err := plannedOnce(ctx, q.pool, scanPoint, sql, append([]any{stream}, args...)...)
+	if err == nil && len(points) == 0 {
+		_, err = findStream(ctx, q.pool, stream, eventstore.Start{}) // reports a missing stream
 	}
-	id, err := optionalRow(rows, pgx.RowTo[eventstore.ChannelID], missing)
-	if err != nil {
-		return nil, err
-	}
-	return collect(ctx, q.pool, scanPoint, pointsSQL, id, name)
+	return points, err
 }
 
 const pointOutcomeSQL = `-- queries.PointOutcome
