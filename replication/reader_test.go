@@ -24,6 +24,7 @@ func partitioned(t *testing.T) *stream {
 		s.append(100)
 		s.copies(20 + i)
 	}
+	s.copies(130) // enough to read their originals as a range
 	_, err := pool.Exec(ctx, `vacuum analyze leat.events`)
 	require.NoError(t, err)
 	return s

@@ -10,9 +10,9 @@ import (
 	"leat/eventstore"
 )
 
-// denseFactor decides how to find the original messages of copies. If their positions span
-// less than denseFactor times their number, one range scan reads them.
-const denseFactor = 4
+// One range scan reads the original messages of copies if their positions span less than denseFactor times their
+// number. It has to be planned, which pays only from minDense messages on.
+const denseFactor, minDense = 4, 128
 
 // contentHead and contentTail are the SQL shared by contentSQL and denseSQL. They join message copies (u) with their
 // originals (e), up to the page's size limit. A copy's headers override those of the original.
@@ -37,9 +37,10 @@ where coalesce(q.before, 0) < $3
 order by q.n`
 )
 
-// contentSQL finds each original message by the primary key.
+// contentSQL finds each original message by the primary key. The subquery hides the array's length from the planner,
+// which would otherwise prefer a new plan for each short page.
 const contentSQL = `-- streamlog.content` + contentHead + `
-    from rows from (unnest($2::text[]), leat_core.contents_at($1::bigint[])) with ordinality u (overlay, at, channel_id, content_type, headers, payload, causes, n)
+    from rows from (unnest((select $2::text[])), leat_core.contents_at($1::bigint[])) with ordinality u (overlay, at, channel_id, content_type, headers, payload, causes, n)
     cross join lateral (select u.*) e
     where u.at is not null` + contentTail
 
@@ -72,7 +73,7 @@ func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 		origins[i], overlays[i] = int64(b.page.Messages[c.index].OriginMessageID), c.overlay
 	}
 	sql, args := contentSQL, []any{origins, overlays, b.bytes}
-	if low, high := slices.Min(origins), slices.Max(origins); high-low < denseFactor*int64(len(origins)) {
+	if low, high := slices.Min(origins), slices.Max(origins); len(origins) >= minDense && high-low < denseFactor*int64(len(origins)) {
 		sql, args = denseSQL, []any{pgx.QueryExecModeCacheDescribe, origins, overlays, b.bytes, low, high}
 	}
 	rows, err := conn.Query(ctx, sql, args...)

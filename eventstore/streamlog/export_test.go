@@ -2,8 +2,10 @@ package streamlog
 
 // The statements of the package.
 const (
-	ContentSQL = contentSQL
-	DenseSQL   = denseSQL
-	LocateSQL  = locateSQL
-	PageSQL    = pageSQL
+	ActivePageSQL = activePageSQL
+	CachedPlanSQL = cachedPlanSQL
+	ContentSQL    = contentSQL
+	DenseSQL      = denseSQL
+	LocateSQL     = locateSQL
+	PageSQL       = pageSQL
 )

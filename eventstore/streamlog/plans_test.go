@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 
 func TestStatements(t *testing.T) {
 	t.Parallel()
-	dbtest.PrepareAll(t, streamlog.ContentSQL, streamlog.DenseSQL, streamlog.LocateSQL, streamlog.PageSQL)
+	dbtest.PrepareAll(t, streamlog.ActivePageSQL, streamlog.CachedPlanSQL, streamlog.ContentSQL, streamlog.DenseSQL, streamlog.LocateSQL, streamlog.PageSQL)
 }
 
 type stream struct {
@@ -65,7 +65,7 @@ func TestReaderPlans(t *testing.T) {
 		dense    int
 	)
 	require.NoError(t, s.pool.QueryRow(s.t.Context(), `select position from leat.events where channel_id = $1 and stream_offset = 2000`, s.channel).Scan(&position))
-	pages := s.scans(streamlog.PageSQL, fmt.Sprintf("%d, 2000, 2020, %d, %d, 4000000", s.channel, position-100, position+600))
+	pages := s.scans(streamlog.PageSQL, fmt.Sprintf("%d, 2000, 2020, 4000000, %d, %d", s.channel, position-100, position+600))
 	for _, node := range pages {
 		require.Contains(t, node.Index, "channel_id_stream_offset", "%+v", node)
 	}

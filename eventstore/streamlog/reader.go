@@ -1,9 +1,10 @@
 // Package streamlog reads the messages of a stream from the log, page by page. Subscriptions that catch up, and requests for a
 // page, both use it.
 //
-// A page finds its rows by (channel_id, stream_offset), and has their content without a second lookup, except that of copies. It
-// also bounds the position, so that PostgreSQL skips the other partitions of the log. This is possible because a stream's append
-// lock gives positions in the order of the offsets.
+// A page finds its rows by (channel_id, stream_offset), and has their content without a second lookup, except that of copies. In
+// the active partitions of the log, it uses a cached plan. A page that begins in a closed partition also bounds the position, so
+// that PostgreSQL skips the other partitions. This is possible because a stream's append lock gives positions in the order of the
+// offsets.
 package streamlog
 
 import (
@@ -69,8 +70,14 @@ type Batch struct {
 // headers reach about the byte limit, and may end earlier. It is empty if the next message's event is not visible yet.
 // If the size allows, a batch of copies is read whole, so that its arrays are fetched only once.
 func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offset, bytes int) (p Page, err error) {
+	if conn.PgConn().TxStatus() == 'I' { // the planner settings must not leak into a transaction of the caller
+		p, err = readActive(ctx, conn, c, below, bytes)
+		if err != nil || len(p.Messages) > 0 {
+			return p, err
+		}
+	}
 	if c.position != 0 {
-		p, err = readRows(ctx, conn, c, below, bytes)
+		p, err = readSpan(ctx, conn, c, below, bytes)
 		if err != nil || len(p.Messages) > 0 {
 			return p, err
 		}
@@ -82,7 +89,7 @@ func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offs
 		return Page{}, err
 	}
 	c.row, c.position = found.offset, found.position
-	return readRows(ctx, conn, c, below, bytes)
+	return readSpan(ctx, conn, c, below, bytes)
 }
 
 // located is the row of a stream that contains an offset, or the last row before it.
@@ -120,19 +127,38 @@ func locate(ctx context.Context, conn *pgx.Conn, channel eventstore.ChannelID, n
 
 // Subquery Scan on p
 //
-//	Filter: (COALESCE(p.before, '0'::bigint) < $6)
+//	Filter: (COALESCE(p.before, '0'::bigint) < $4)
 //	->  WindowAgg
 //	      ->  Merge Append
 //	            Sort Key: e.stream_offset
 //	            Subplans Removed: 98
 //	            ->  Index Scan using events_1_channel_id_stream_offset_idx on events_1
 //	                  Index Cond: ((channel_id = $1) AND (stream_offset >= $2) AND (stream_offset < $3))
-//	                  Filter: (("position" >= $4) AND ("position" < $5))
+//	                  Filter: (("position" >= $5) AND ("position" < $6))
 //
 // The index finds the rows by their offsets, and the positions exclude partitions.
 // PostgreSQL plans the statement each time, which takes less than a millisecond. A generic
 // plan would use the positions to find rows, and read all rows in their range.
-const pageSQL = `-- streamlog.page
+const pageSQL = `-- streamlog.page` + pageHead + `
+    from leat.events e
+    where e.stream_offset >= $2
+      and e.position >= $5
+      and e.position < $6` + pageTail
+
+// activePageSQL reads from the event that holds the offset $2. It has no rows if that event is in a closed partition.
+const activePageSQL = `-- streamlog.activePage` + pageHead + `
+    from leat_core.active_events() e
+    where e.stream_offset >= (
+        select a.stream_offset from leat_core.active_events() a
+        where a.channel_id = $1 and a.stream_offset <= $2
+        order by a.stream_offset desc
+        limit 1)` + pageTail
+
+// cachedPlanSQL makes the transaction use cached plans with index scans, which stay good while an empty partition fills up.
+const cachedPlanSQL = `-- streamlog.cachedPlan
+select set_config('plan_cache_mode', 'force_generic_plan', true), set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
+
+const pageHead = `
 select p.stream_offset,
        p.position,
        p.at,
@@ -160,15 +186,13 @@ from (
            e.origin_ids,
            e.data,
            sum(octet_length(e.payload) + coalesce(pg_column_size(e.headers), 0))
-               over (order by e.stream_offset rows between unbounded preceding and 1 preceding) as before
-    from leat.events e
-    where e.channel_id = $1
-      and e.stream_offset >= $2
+               over (order by e.stream_offset rows between unbounded preceding and 1 preceding) as before`
+
+const pageTail = `
+      and e.channel_id = $1
       and e.stream_offset < $3
-      and e.position >= $4
-      and e.position < $5
 ) p
-where coalesce(p.before, 0) < $6
+where coalesce(p.before, 0) < $4
 order by p.stream_offset`
 
 // streamRow is a row of pageSQL.
@@ -195,29 +219,34 @@ func (r *streamRow) targets() []any {
 	}
 }
 
-// readRows reads the rows of a page, and the content of its copies.
-func readRows(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
+// readActive reads a page that begins in an active partition.
+func readActive(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
+	b := builder{cursor: *c, below: below, bytes: bytes}
+	batch := &pgx.Batch{}
+	batch.Queue(cachedPlanSQL)
+	batch.Queue(activePageSQL, c.Channel, c.Next, min(below, c.Next+pageMessages), bytes).Query(b.takeAll)
+	if err := conn.SendBatch(ctx, batch).Close(); err != nil {
+		return Page{}, err
+	}
+	return b.finish(ctx, conn, c)
+}
+
+// readSpan reads a page from the positions that follow the cursor's.
+func readSpan(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
 	if c.Span == 0 {
 		c.Span = pageSpan
 	}
-	rows, err := conn.Query(ctx, pageSQL, pgx.QueryExecModeCacheDescribe,
-		c.Channel, c.row, min(below, c.Next+pageMessages), c.position, int64(c.position)+c.Span, bytes)
-	if err != nil {
-		return Page{}, err
-	}
 	b := builder{cursor: *c, below: below, bytes: bytes}
-	_, err = pgx.ForEachRow(rows, b.row.targets(), b.take)
-	if err == nil && len(b.copies) > 0 {
-		err = b.fetchContent(ctx, conn)
-	}
-	if err != nil {
+	rows, _ := conn.Query(ctx, pageSQL, pgx.QueryExecModeCacheDescribe,
+		c.Channel, c.row, min(below, c.Next+pageMessages), bytes, c.position, int64(c.position)+c.Span)
+	if err := b.takeAll(rows); err != nil {
 		return Page{}, err
 	}
-	if n := len(b.page.Messages); n > 0 {
-		*c = b.cursor
-		c.adapt(c.Next < below && n < pageMessages && b.page.Bytes < bytes/2)
+	p, err := b.finish(ctx, conn, c)
+	if n := len(p.Messages); n > 0 {
+		c.adapt(c.Next < below && n < pageMessages && p.Bytes < bytes/2)
 	}
-	return b.page, nil
+	return p, err
 }
 
 // adapt widens the range of positions that the next page searches while the stream's messages are sparse.
@@ -245,6 +274,24 @@ type builder struct {
 type copied struct {
 	index   int     // the message's index in the page
 	overlay *string // the copy's own headers, as JSON
+}
+
+// finish reads the content of the page's copies, and moves c past the page.
+func (b *builder) finish(ctx context.Context, conn *pgx.Conn, c *Cursor) (Page, error) {
+	if len(b.copies) > 0 {
+		if err := b.fetchContent(ctx, conn); err != nil {
+			return Page{}, err
+		}
+	}
+	if len(b.page.Messages) > 0 {
+		*c = b.cursor
+	}
+	return b.page, nil
+}
+
+func (b *builder) takeAll(rows pgx.Rows) error {
+	_, err := pgx.ForEachRow(rows, b.row.targets(), b.take)
+	return err
 }
 
 // take adds the messages of the current event row to the page.
