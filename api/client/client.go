@@ -180,7 +180,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 	if response.StatusCode == http.StatusNoContent {
 		return reply, nil
 	}
-	if err := json.UnmarshalRead(response.Body, &reply, wire.Any); err != nil {
+	if err := decodeResponse(response, &reply); err != nil {
 		return reply, fmt.Errorf("read response of %s: %w", r.name(), err)
 	}
 	setLog(&reply, domain.LogID(response.Header.Get(api.LogHeader)))

@@ -16,3 +16,13 @@ func ReadsByHand(data []byte) bool {
 	_, ok := s.frame()
 	return ok
 }
+
+// DecodeKeyPage exports decodeKeyPage.
+var DecodeKeyPage = decodeKeyPage
+
+// ScansKeyPage reports whether DecodeKeyPage reads a page on its fast path.
+func ScansKeyPage(data []byte) bool {
+	s := scanner{rest: data}
+	_, ok := s.keyPage()
+	return ok
+}

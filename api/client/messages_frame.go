@@ -3,11 +3,15 @@ package client
 import (
 	"bytes"
 	"encoding/base64"
+	"net/http"
 	"slices"
 	"strconv"
 
+	"github.com/go-json-experiment/json"
+
 	"leat/api"
 	"leat/eventstore/domain"
+	"leat/eventstore/wire"
 )
 
 // decodeMessages decodes a MessagesFrame, the most frequent kind of frame. It has a fast path for the JSON layout that
@@ -20,30 +24,84 @@ func decodeMessages(data []byte) (api.MessagesFrame, error) {
 	return decode[api.MessagesFrame](data)
 }
 
+// decodeKeyPage is decodeMessages for the page of a key, with which each command on an entity begins.
+func decodeKeyPage(data []byte) (api.KeyPage, error) {
+	s := scanner{rest: data}
+	if page, ok := s.keyPage(); ok {
+		return page, nil
+	}
+	var page api.KeyPage
+	err := json.Unmarshal(data, &page, wire.Any)
+	return page, err
+}
+
+// maxPreallocation limits the memory that a response's Content-Length can reserve.
+const maxPreallocation = 8 << 20
+
+// decodeResponse decodes the JSON body of a response into reply.
+func decodeResponse(response *http.Response, reply any) error {
+	page, ok := reply.(*api.KeyPage)
+	if !ok {
+		return json.UnmarshalRead(response.Body, reply, wire.Any)
+	}
+	body := bytes.NewBuffer(make([]byte, 0, min(response.ContentLength, maxPreallocation)+bytes.MinRead))
+	_, err := body.ReadFrom(response.Body)
+	if err == nil {
+		*page, err = decodeKeyPage(body.Bytes())
+	}
+	return err
+}
+
 // scanner is a fast parser for JSON with a fixed, known layout. It fails on any other layout.
 type scanner struct{ rest []byte }
 
 func (s *scanner) frame() (frame api.MessagesFrame, ok bool) {
-	if !s.literal(`{"type":"messages","messages":[`) {
-		return frame, false
-	}
 	frame.Type = api.FrameMessages
-	began := len(s.rest)
-	for n := 0; !s.literal(`]`); n++ {
-		if n > 0 && !s.literal(`,`) {
-			return frame, false
-		}
-		if n == 1 { // estimate the count from the first message's size
-			frame.Messages = slices.Grow(frame.Messages, len(s.rest)/(began-len(s.rest))+1)
-		}
-		frame.Messages = append(frame.Messages, api.StreamMessage{})
-		if !s.message(&frame.Messages[n]) {
-			return frame, false
-		}
+	if frame.Messages, ok = s.messages(`{"type":"messages","messages":[`); !ok {
+		return frame, false
 	}
 	next, ok := s.number(`,"next":`)
 	frame.Next = domain.Offset(next)
 	return frame, ok && string(s.rest) == `}`
+}
+
+// keyPage reads the page of a key that has no gaps.
+func (s *scanner) keyPage() (page api.KeyPage, ok bool) {
+	if page.Version, ok = s.number(`{"version":`); ok {
+		page.First, ok = s.number(`,"first":`)
+	}
+	if ok {
+		page.Messages, ok = s.messages(`,"messages":[`)
+	}
+	if ok && s.literal(`,"next":`) {
+		page.Next, ok = s.number("")
+	}
+	if ok && s.literal(`,"basis":`) {
+		var basis []byte
+		basis, ok = s.text(`"`)
+		page.Basis, page.SnapshotValid = string(basis), s.literal(`,"snapshotValid":true`)
+	}
+	return page, ok && string(s.rest) == "}\n"
+}
+
+func (s *scanner) messages(before string) (list []api.StreamMessage, ok bool) {
+	if !s.literal(before) {
+		return nil, false
+	}
+	list = []api.StreamMessage{}
+	began := len(s.rest)
+	for n := 0; !s.literal(`]`); n++ {
+		if n > 0 && !s.literal(`,`) {
+			return nil, false
+		}
+		if n == 1 { // estimate the count from the first message's size
+			list = slices.Grow(list, len(s.rest)/(began-len(s.rest))+1)
+		}
+		if list = append(list, api.StreamMessage{}); !s.message(&list[n]) {
+			return nil, false
+		}
+	}
+	return list, true
 }
 
 func (s *scanner) message(m *api.StreamMessage) bool {

@@ -49,6 +49,44 @@ func TestDecodeMessages(t *testing.T) {
 	requireSame(t, []byte(`{"next":3,"later":true,"type":"messages","messages":[]}`))
 }
 
+// The fast parser reads the usual pages of a key. All pages, whole or cut off, have the same result as with encoding/json.
+func TestDecodeKeyPage(t *testing.T) {
+	t.Parallel()
+	message := func(key, payload, contentType string, causes ...eventstore.MessageID) api.StreamMessage {
+		return api.StreamMessageOf(&eventstore.StreamMessage{
+			Offset: 3, MessageID: 7, OriginMessageID: 5, Version: 2, RoutingKey: key, Payload: []byte(payload), ContentType: contentType,
+			PublishedAt: time.Now(), CausedBy: causes,
+		})
+	}
+	messages := []api.StreamMessage{message("ü", `{"a": [1, "]"]}`, api.ContentJSON), message("", "\xff", "a/b", 1, 2), message("k", " 1 ", api.ContentJSON)}
+	for _, test := range []struct {
+		page api.KeyPage
+		fast bool
+	}{
+		{api.KeyPage{First: 1}, true},
+		{api.KeyPage{Version: 9, First: 2, Messages: messages, Next: 5}, true},
+		{api.KeyPage{Version: 9, First: 1, Messages: messages, Next: 5, Basis: "a.1.0.-1"}, true},
+		{api.KeyPage{Version: 3, First: 1, Messages: messages, Basis: "a.1.0.-1", SnapshotValid: true}, true},
+		{api.KeyPage{Messages: messages, Gaps: []api.KeyGap{{From: 1, To: 1, Cause: "erasure"}}}, false},
+		{api.KeyPage{Messages: messages, Basis: "b", Appended: []api.Published{{MessageID: 7}}}, false},
+		{api.KeyPage{Messages: []api.StreamMessage{message(`a"b`, "1", api.ContentJSON)}}, false},
+		{api.KeyPage{Messages: []api.StreamMessage{message("k", "1", `text/plain; charset="utf-8"`)}}, false},
+	} {
+		data, err := api.Marshal(test.page)
+		require.NoError(t, err)
+		data = append(data, '\n')
+		require.Equal(t, test.fast, client.ScansKeyPage(data), "%s", data)
+		for n := range len(data) + 1 {
+			var want api.KeyPage
+			wantErr := json.Unmarshal(data[:n], &want)
+			got, err := client.DecodeKeyPage(data[:n])
+			if require.Equal(t, wantErr == nil, err == nil, "%s: %v", data[:n], err); err == nil {
+				require.Equal(t, want, got)
+			}
+		}
+	}
+}
+
 func requireSame(t *testing.T, data []byte) {
 	t.Helper()
 	var want api.MessagesFrame
