@@ -28,7 +28,8 @@ const (
 // channel catalog has grown tenfold. The only exceptions are listed in docs/operations/performance.md, and the cost of
 // each of those must really grow.
 //
-// With -v, the test lists the steps whose cost grew as permitted, and those that came close to their limit.
+// With -v, the test lists the round trips and plans of each step, the steps whose cost grew as permitted, and those that
+// came close to their limit.
 func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests would only slow it down
 	allowed, size := exceptions(t), dbtest.Rounds(1, 4)
 	r := startTour(t, allowed)

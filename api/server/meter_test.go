@@ -11,13 +11,16 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// cost is the database work of an operation, in blocks and locks. Unlike time, it does not depend on the machine.
+// cost is the database work of an operation, in blocks, locks, round trips and plans. Unlike time, it does not depend on the machine.
 type cost struct {
 	locks  int          // peak number of table and advisory locks in one transaction
 	blocks map[read]int // blocks read, by statement and relation
+	trips  []string     // the statements of each round trip
+	plans  []string     // where PostgreSQL has planned a query
 }
 
 // read is the access of a statement to a table or index.
@@ -31,6 +34,7 @@ func (c cost) total() (blocks int) {
 }
 
 func (c *cost) add(more cost) {
+	c.trips, c.plans = append(c.trips, more.trips...), append(c.plans, more.plans...)
 	if c.locks = max(c.locks, more.locks); c.blocks == nil {
 		c.blocks = map[read]int{}
 	}
@@ -111,10 +115,11 @@ type session struct {
 	statement string
 	cost      cost
 	wrapped   bool // the meter has begun the transaction, and has to commit it
+	running   bool // the measured statement is running, and none of the meter's own
 }
 
-func sessionOf(conn *pgx.Conn) *session {
-	data := conn.PgConn().CustomData()
+func sessionOf(conn *pgconn.PgConn) *session {
+	data := conn.CustomData()
 	s, ok := data["meter"].(*session)
 	if !ok {
 		s = &session{}
@@ -203,11 +208,17 @@ func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQ
 	if ctx.Value(inMeter{}) != nil {
 		return
 	}
-	s, status := sessionOf(conn), conn.PgConn().TxStatus()
+	s, status := sessionOf(conn.PgConn()), conn.PgConn().TxStatus()
 	if status != 'T' {
 		s.counted = nil
 	}
-	if status == 'E' || len(batch) == 0 || len(batch) == 1 && unmeasured.MatchString(batch[0].SQL) {
+	if status == 'E' || len(batch) == 0 {
+		return
+	}
+	if len(batch) == 1 && unmeasured.MatchString(batch[0].SQL) {
+		if step, _ := m.enter(ctx.Value(inLoop{}) != nil, conn, ""); step != nil && !step.timed {
+			m.note(&session{step: step, cost: cost{trips: []string{batch[0].SQL}}})
+		}
 		return
 	}
 	named := slices.DeleteFunc(slices.Clone(batch), func(q *pgx.QueuedQuery) bool { return !statementName.MatchString(q.SQL) })
@@ -235,15 +246,31 @@ func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQ
 	if s.counted == nil {
 		s.counted, _ = p.read()
 	}
+	p.exec(reportPlansSQL)
+	s.cost.trips, s.running = []string{s.statement}, true
 	m.check(p)
+}
+
+// reportPlansSQL makes PostgreSQL send a notice whenever it plans a query, also within a function.
+const reportPlansSQL = `set local log_min_messages = fatal; set local client_min_messages = log; set local log_planner_stats = on`
+
+// countPlans wraps a connection's notice handler, and takes the notices of reportPlansSQL.
+func countPlans(next pgconn.NoticeHandler) pgconn.NoticeHandler {
+	return func(conn *pgconn.PgConn, notice *pgconn.Notice) {
+		if notice.Message != "PLANNER STATISTICS" {
+			next(conn, notice)
+		} else if s := sessionOf(conn); s.running {
+			s.cost.plans = append(s.cost.plans, s.statement+" "+notice.Where)
+		}
+	}
 }
 
 func (m *meter) after(ctx context.Context, conn *pgx.Conn) {
 	if ctx.Value(inMeter{}) != nil {
 		return
 	}
-	s := sessionOf(conn)
-	if s.step == nil {
+	s := sessionOf(conn.PgConn())
+	if s.running = false; s.step == nil {
 		return
 	}
 	p := newProbe(ctx, conn)
@@ -286,7 +313,7 @@ func (s *session) count(p *probe) {
 		return
 	}
 	blocks, locks := p.read()
-	c := cost{locks, map[read]int{}}
+	c := cost{locks: locks, blocks: map[read]int{}}
 	for relation, n := range blocks {
 		if n > s.counted[relation] {
 			c.blocks[read{s.statement, relation}] = n - s.counted[relation]

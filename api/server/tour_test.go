@@ -110,6 +110,7 @@ func (t *tour) startBroker() {
 	database, err := pgsession.Parse(t.config.DatabaseURL)
 	require.NoError(t, err)
 	database.Pool.ConnConfig.Tracer, database.Pool.MaxConnLifetime = t.meter, time.Hour
+	database.Pool.ConnConfig.OnNotice = countPlans(database.Pool.ConnConfig.OnNotice)
 	pool, err := pgxpool.NewWithConfig(t.Context(), database.Pool)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
@@ -253,12 +254,13 @@ func (t *tour) await(failure string, condition func() bool) {
 // tourLine is a line of testdata/tour.txt.
 type tourLine struct {
 	step
+	trips      int // for an everyday operation, its number of round trips; otherwise 0
 	status     int // expected HTTP status; 0: any success
 	verb, rest string
 	expected   string // text that the response must contain
 }
 
-var tourSyntax = regexp.MustCompile(`(?m)^(?:\[(.+?)\] )?(~ )?(?:(\d{3}) )?(([A-Z-]+) ?(.*?))(?: ==> (.*))?$`)
+var tourSyntax = regexp.MustCompile(`(?m)^(?:\[(.+?)\] )?(~ |\{\d\} )?(?:(\d{3}) )?(([A-Z-]+) ?(.*?))(?: ==> (.*))?$`)
 
 func tourLines(t *testing.T) (lines []tourLine) {
 	t.Helper()
@@ -269,8 +271,9 @@ func tourLines(t *testing.T) (lines []tourLine) {
 		match := tourSyntax.FindStringSubmatch(text)
 		require.NotNil(t, match, text)
 		status, _ := strconv.Atoi(match[3])
+		trips, _ := strconv.Atoi(strings.Trim(match[2], "{} "))
 		name := fmt.Sprintf("step %d, %.110s", len(lines)+1, match[4])
-		lines = append(lines, tourLine{step{line: name, exception: match[1], timed: match[2] != ""}, status, match[5], match[6], match[7]})
+		lines = append(lines, tourLine{step{line: name, exception: match[1], timed: match[2] == "~ "}, trips, status, match[5], match[6], match[7]})
 	}
 	return lines
 }
@@ -300,6 +303,7 @@ func (t *tour) take(dimension string, before costs) costs {
 			for s, runs := range t.measure(asked, dimension, before) {
 				all[s] = append(all[s], runs...)
 			}
+			t.checkOverhead(asked, all[asked.step])
 		}
 	}
 	for _, task := range t.broker.tasks.List() {
@@ -307,6 +311,22 @@ func (t *tour) take(dimension string, before costs) costs {
 		assert.True(t, taken, "testdata/tour.txt has no step for the task %s", task.Name)
 	}
 	return all
+}
+
+// checkOverhead logs the round trips and plans of a step in the first tour. An everyday operation has to take as many
+// round trips as its line says, and plan nothing, at each size of the database.
+func (t *tour) checkOverhead(line tourLine, runs []cost) {
+	var total cost
+	for _, run := range runs {
+		total.add(run)
+	}
+	if t.round == 1 && len(total.trips) > 0 {
+		t.Logf("%3d round trips, %4d plans in %s", len(total.trips), len(total.plans), line.line)
+	}
+	if line.trips > 0 {
+		assert.Len(t, total.trips, line.trips, "round trips in %s", line.line)
+		assert.Empty(t, total.plans, "plans in %s", line.line)
+	}
 }
 
 // momentsOf yields once for each execution of a step of testdata/tour.txt. For a step that queries the past, it yields
@@ -330,7 +350,7 @@ func (t *tour) measure(line tourLine, dimension string, before costs) costs {
 	switch allowed := t.allowed[line.exception]; {
 	case slices.Contains(allowed, dimension), slices.Contains(allowed, history):
 		return t.run(line, never)
-	case !testing.Short(), !reads && allowed == nil:
+	case !testing.Short(), line.trips > 0, !reads && allowed == nil:
 		return t.run(line, oncePerStep)
 	}
 	measured := t.run(line, oncePerTour)
