@@ -1,9 +1,12 @@
 package api
 
 import (
+	"encoding/json"
+	"fmt"
 	"time"
 
 	"leat/eventstore/domain"
+	"leat/eventstore/evidence"
 )
 
 // Seal is the latest link in the log's tamper-evident hash chain. Its digest covers the log up to a position.
@@ -144,4 +147,57 @@ func LogOf(state domain.LogState, seal *Seal) Log {
 		}
 	}
 	return log
+}
+
+// Proof is cryptographic evidence that the events of a message and its copies are in the log.
+type Proof = evidence.Proof
+
+// LogCheckpoint is the last signed checkpoint of the log.
+type LogCheckpoint struct {
+	Checkpoint  string          `json:"checkpoint" doc:"a signed note in the format of c2sp.org/tlog-checkpoint; empty until there is an event to seal"`
+	To          domain.Position `json:"to" doc:"last position that it covers"`
+	Digest      string          `json:"digest,omitempty" doc:"of the seal that has its root; absent if the log has changed"`
+	Consistency [][]byte        `json:"consistency,omitempty" nullable:"false" doc:"RFC 6962 consistency proof from the size since; absent unless the tree is larger"`
+	SinceTo     domain.Position `json:"sinceTo,omitempty" doc:"last position that the checkpoint of the size since covers"`
+	Keys        []string        `json:"keys,omitempty" nullable:"false" doc:"public keys of this broker, newest first, and then the same keys under the name of the checkpoint's origin"`
+}
+
+// LogSegments is a page of Merkle tree segments, as archives store them.
+type LogSegments struct {
+	Segments []json.RawMessage `json:"segments" nullable:"false" doc:"hashes and salts for each seal; to is its last position"`
+}
+
+const (
+	// LogHeader has the ID of the log in every HTTP response. In a request, it says which log the request's IDs, receipts
+	// and offsets belong to. If that is another log, the causes of a publish are foreign, and other requests fail with
+	// wrong_log.
+	LogHeader = "Leat-Log"
+	// CauseLogHeader is the message header that says which log the causes of a published message belong to.
+	CauseLogHeader = domain.CauseLogHeader
+	// ForeignCausesHeader is the message header that keeps causes of another log.
+	ForeignCausesHeader = domain.ForeignCausesHeader
+)
+
+// LogIdentity says which log a broker serves.
+type LogIdentity struct {
+	ID   domain.LogID `json:"id" doc:"16 hexadecimal digits; every copy and restore of the database has the same ID"`
+	Name string       `json:"name,omitempty" doc:"what an operator has called the log, such as production"`
+	Copy bool         `json:"copy,omitempty" doc:"true: the database is a restored copy, and has not taken over from its original"`
+}
+
+// String describes the log for people, such as "production (3f9a1c07be52d846)".
+func (l LogIdentity) String() string {
+	text := string(l.ID)
+	if l.Name != "" {
+		text = fmt.Sprintf("%s (%s)", l.Name, l.ID)
+	}
+	if l.Copy {
+		return "a copy of " + text
+	}
+	return text
+}
+
+// LogName is the body of a request that names the log.
+type LogName struct {
+	Name string `json:"name" maxLength:"255" doc:"such as production; empty: the log has no name"`
 }

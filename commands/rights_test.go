@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -312,4 +313,17 @@ func TestBrokerWithoutOwnership(t *testing.T) {
 	require.NotZero(t, dropped)
 	require.NotEqual(t, before, texts(t, pool, `select count(*)::text from leat.partitions`))
 	require.Empty(t, texts(t, pool, `select tableowner::text from pg_tables where schemaname = 'leat' and tableowner = $1`, role))
+}
+
+// The name makes make test-hostile run it beside the tests of the guarantees G1 to G9, whose setting it checks.
+func TestG1ToG9RunAsAHostedOwner(t *testing.T) {
+	t.Parallel()
+	var superuser, owner, refused bool
+	require.NoError(t, dbtest.New(t).QueryRow(t.Context(), `
+		select current_setting('is_superuser')::boolean,
+		       (select nspowner = current_user::text::regrole from pg_namespace where nspname = 'leat'),
+		       not has_function_privilege('pg_control_system()', 'execute') and to_regproc('hidden_pg_current_wal_lsn') is not null`,
+	).Scan(&superuser, &owner, &refused))
+	hostile := os.Getenv(dbtest.HostileEnv) != ""
+	require.Equal(t, []bool{!hostile, true, hostile}, []bool{superuser, owner, refused})
 }

@@ -151,7 +151,7 @@
 // # Reading order
 //
 // event.go, kind.go, internal/kinds, package domain, pattern.go, sqlstate.go, locks.sql, append.sql, stream.sql, streams.sql, times.sql,
-// store.go, blocking_session.go, activity.sql, notifier.go, notifier.sql, head.go, tasks.go, partitions.go, exclusive.go, gaps.go, gaps.sql,
+// store.go, blocking_session.go, notifier.go, notifier.sql, head.go, tasks.go, partitions.go, exclusive.go, gaps.go, gaps.sql,
 // restore.go, restore.sql, erase.sql, erase.go, chain.go, canonical.go, seal.go, segments.go, verify.go, redact.go,
 // checkpoint.go, prove.go, retention.go, retention.sql, compact.go, verify_compacted.go, archive.go, replica.go. Connections are in
 // pgsession, and go through Survive, which notices failovers. Retries are in supervise.

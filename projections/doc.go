@@ -87,7 +87,7 @@
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, processing_timeout.sql, circuits.sql, probes.sql, dead_letters.sql, copy_dead.sql
 //   - channels, links and other declarations: catalog*.sql
-//   - the same state from the log: fold.sql, rebuild.sql, streams.sql, verify.sql, sample.sql, snapshots*.sql
+//   - the same state from the log: fold.sql, rebuild.sql, streams.sql, sample.sql, snapshots*.sql
 //   - what retention must keep: retention.sql, compaction.sql
 //
 // # Reading order

@@ -3,8 +3,10 @@ package queries_test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
@@ -45,4 +47,22 @@ func TestDepths(t *testing.T) {
 	require.Equal(t, []string{"a 00-02 +5 3/1", "a 02-04 +0 2/1", "b 00-02 +4 4/0"}, series("", false, 2*time.Minute))
 	require.Equal(t, []string{" 00-02 +9 7/1", " 02-04 +0 6/1", " 04-05 +0 6/1"}, series("", true, 2*time.Minute))
 	require.Equal(t, []string{"b 00-05 +4 4/0"}, series("b", true, 0))
+}
+
+// Statistics cover the last hour by the clock of the database, not by the clock of the
+// broker.
+func TestStatisticsByTheDatabasesClock(t *testing.T) {
+	t.Parallel()
+	config := setup(t).pool.Config()
+	synctest.Test(t, func(t *testing.T) {
+		pool, err := pgxpool.NewWithConfig(t.Context(), config)
+		require.NoError(t, err)
+		defer pool.Close()
+		var now time.Time
+		require.NoError(t, pool.QueryRow(t.Context(), `select clock_timestamp()`).Scan(&now))
+		_, f, err := queries.New(pool).Statistics(t.Context(), queries.StatisticsFilter{})
+		require.NoError(t, err)
+		require.WithinDuration(t, now, f.To, 5*time.Minute)
+		require.WithinDuration(t, now.Add(-time.Hour), f.From, 5*time.Minute)
+	})
 }

@@ -153,7 +153,7 @@
 // # Reading order
 //
 // tail.go, session.go, slot.go, publication.go; decoder.go, pgoutput.go, wal2json.go; state.go;
-// sink.go, hub.go, ring.go, fill.go, lost_commits.go, divergence.go,
-// subscription.go, next.go, fetch.go, partitions.go, filter.go; points.sql, points.go, commits.go,
+// hub.go, ring.go, fill.go, lost_commits.go, divergence.go,
+// subscription.go, next.go, fetch.go, partitions.go; points.sql, points.go, commits.go,
 // members.sql, membership.go, group.go, auto_commit.go.
 package replication

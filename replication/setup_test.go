@@ -3,14 +3,21 @@ package replication_test
 import (
 	"context"
 	"log/slog"
+	"net/url"
+	"os"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
+	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
+	"leat/projections"
+	"leat/replication"
 )
 
 // timeout is the timeout for an expected event.
@@ -70,4 +77,20 @@ func notify(t *testing.T, pool *pgxpool.Pool, payload string) {
 	t.Helper()
 	_, err := pool.Exec(ctx, `select pg_notify('leat', $1)`, payload)
 	require.NoError(t, err)
+}
+
+func TestMain(m *testing.M) {
+	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
+}
+
+// newProxy returns a proxy, and the URL of the pool's database through the proxy.
+func newProxy(t *testing.T, pool *pgxpool.Pool) (*dbtest.Proxy, string) {
+	t.Helper()
+	config := pool.Config().ConnConfig
+	network, address := pgconn.NetworkAddress(config.Host, config.Port)
+	p := dbtest.NewProxy(t, network, address)
+	return p, (&url.URL{
+		Scheme: "postgres", User: url.UserPassword(config.User, config.Password), Host: p.Addr(),
+		Path: "/" + config.Database, RawQuery: "sslmode=disable",
+	}).String()
 }

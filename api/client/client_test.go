@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -228,4 +229,47 @@ func TestConnectionsAreKept(t *testing.T) {
 	// A call without an idle connection makes a new one, but may use another that has
 	// become idle meanwhile. So there may be a few more connections than callers.
 	require.LessOrEqual(t, dialled.Load(), int64(3*64))
+}
+
+// proxy is a proxy for a server that can break connections as networks do.
+type proxy struct{ *dbtest.Proxy }
+
+func newProxy(t *testing.T, url string) *proxy {
+	t.Helper()
+	return &proxy{dbtest.NewProxy(t, "tcp", strings.TrimPrefix(url, "http://"))}
+}
+
+func (p *proxy) url() string { return "http://" + p.Addr() }
+
+func (p *proxy) cut() { p.Cut() }
+
+// stall makes the current connections hang without closing them.
+func (p *proxy) stall() {
+	p.Silence()
+	p.Speak()
+}
+
+func (p *proxy) halfOpen() { p.CutServer() }
+
+// The client rejects bytes that are not a single JSON value. Pasted into the request, they could inject a field that
+// the caller has not set.
+func TestBytesThatAreNotJSONAreNotSent(t *testing.T) {
+	t.Parallel()
+	broker := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Errorf("sent to %s", r.URL) }))
+	defer broker.Close()
+	leat, ctx := connect(t, broker.URL), t.Context()
+	for text, m := range map[string]api.Message{
+		"Payload of message 0 is not JSON":  {Payload: []byte(`1,"ttl":"1s"`)},
+		"Headers of message 0 are not JSON": {Payload: []byte(`1`), Headers: []byte(`{},"ttl":"1s"`)},
+	} {
+		_, err := leat.Publish(ctx, "q", m)
+		require.ErrorContains(t, err, text)
+		_, err = leat.Append(ctx, "s", "ann", 0, m)
+		require.ErrorContains(t, err, text)
+		part := api.TransactionPublish{Channel: "q", PublishRequest: api.PublishRequest{Messages: []api.Message{m}}}
+		_, err = leat.Transact(ctx, api.Transaction{Publish: []api.TransactionPublish{part}})
+		require.ErrorContains(t, err, text)
+		_, err = leat.Correct(ctx, "q", 1, api.CorrectRequest{Payload: m.Payload, Headers: m.Headers})
+		require.ErrorContains(t, err, text)
+	}
 }

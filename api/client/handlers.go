@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"strings"
 	"sync"
 )
 
@@ -44,4 +45,54 @@ func keepRunning(workers *sync.WaitGroup, loop func()) {
 		loop()
 		returned = true
 	})
+}
+
+const (
+	maxStack  = 8 << 10 // maximum size of a stack trace that the broker stores, in bytes
+	maxCauses = 20
+)
+
+// stackOf describes where an error came from: by the stack of a panic, or by its chain of causes. It is empty if that
+// would only repeat the error's text.
+func stackOf(err error) string {
+	var lines []string
+	detailed := false
+	for todo := []error{err}; len(todo) > 0 && len(lines) < maxCauses; {
+		cause := todo[0]
+		todo = append(causesOf(cause), todo[1:]...)
+		switch cause := cause.(type) { //nolint:errorlint // this loop unwraps the chain itself
+		case nil, *NackError: // left out of the trace: a NackError only says how to settle the message
+		case *panicError:
+			lines, detailed = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.stack)), true
+		default:
+			text := fmt.Sprintf("%+v", cause) // some libraries print a stack for this verb
+			lines, detailed = append(lines, fmt.Sprintf("%T: %s", cause, text)), detailed || text != fmt.Sprint(cause)
+		}
+	}
+	if len(lines) < 2 && !detailed {
+		return ""
+	}
+	return shortStack(strings.Join(lines, "\ncaused by "))
+}
+
+// causesOf returns the errors that err wraps directly.
+func causesOf(err error) (causes []error) {
+	defer func() { _ = recover() }() // Unwrap may panic if err is a typed nil pointer
+	switch err := err.(type) {       //nolint:errorlint // one step of the chain
+	case interface{ Unwrap() error }:
+		return []error{err.Unwrap()}
+	case interface{ Unwrap() []error }:
+		return append(causes, err.Unwrap()...)
+	}
+	return nil
+}
+
+// shortStack cuts the middle of a long stack, because its ends have the error and its first cause.
+func shortStack(text string) string {
+	const gap = "\n…\n"
+	if text = strings.ToValidUTF8(text, "\uFFFD"); len(text) <= maxStack {
+		return text
+	}
+	half := (maxStack - len(gap)) / 2
+	return strings.ToValidUTF8(text[:half]+gap+text[len(text)-half:], "")
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"strconv"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -60,4 +62,63 @@ func (c *Client) VerifyLog(ctx context.Context, cursor, expect string) (api.Chai
 		query.Set("expect", expect)
 	}
 	return call[api.ChainPage](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "verify"}, query: query})
+}
+
+// Checkpoint returns the last signed checkpoint of the log's Merkle tree. To also get a consistency proof from an older
+// checkpoint, set since to that checkpoint's tree size; otherwise pass 0.
+func (c *Client) Checkpoint(ctx context.Context, since int64) (api.LogCheckpoint, error) {
+	return call[api.LogCheckpoint](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "checkpoint"}, query: sinceQuery(since)})
+}
+
+// Proof returns the history of a message, its origin and its copies, with Merkle inclusion proofs. since is the tree
+// size of an older checkpoint that the proof should be consistent with, or 0.
+func (c *Client) Proof(ctx context.Context, id domain.MessageID, since int64) (api.Proof, error) {
+	return call[api.Proof](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String(), "proof"}, query: sinceQuery(since)})
+}
+
+func sinceQuery(since int64) url.Values {
+	if since == 0 {
+		return nil
+	}
+	return url.Values{"since": {strconv.FormatInt(since, 10)}}
+}
+
+// LogSegments returns the first page of Merkle tree segments for a range of the log, in the form that archives store.
+func (c *Client) LogSegments(ctx context.Context, from, to domain.Position) (api.LogSegments, error) {
+	query := url.Values{"from": {from.String()}, "to": {to.String()}}
+	return call[api.LogSegments](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "segments"}, query: query})
+}
+
+// inLog returns a client whose requests say that their IDs and offsets belong to a log.
+func (c *Client) inLog(log domain.LogID) *Client {
+	other := *c
+	other.log = log
+	return &other
+}
+
+// logsDiffer reports whether two logs are known to be different. An older broker has no log ID.
+func logsDiffer(a, b domain.LogID) bool { return a != "" && b != "" && a != b }
+
+// setLog gives the messages of a response or frame their log, which the broker says only once.
+func setLog(reply any, log domain.LogID) {
+	switch r := reply.(type) {
+	case *api.PollResult:
+		setLog(r.Deliveries, log)
+	case []api.Delivery:
+		for i := range r {
+			r[i].Log = log
+		}
+	case *api.StreamPage:
+		r.Log = log
+	case *api.KeyPage:
+		r.Log = log
+	}
+}
+
+func identifyDelivery(d *api.Delivery) handled.Message {
+	return handled.Message{Log: d.Log, ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
+}
+
+func identifyMessage(m *Message) handled.Message {
+	return handled.Message{Log: m.Log, ID: m.MessageID, Origin: m.OriginMessageID, Headers: m.Headers}
 }

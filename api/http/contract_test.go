@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"bytes"
+	"encoding/json"
 	"mime"
 	"net/http"
 	"regexp"
@@ -15,8 +16,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/access"
 	"leat/api/durable"
 	httpapi "leat/api/http"
+	"leat/eventstore/spec"
 )
 
 // contract is the served OpenAPI document, with which the test validates responses.
@@ -386,5 +389,64 @@ func TestContractRefuses(t *testing.T) {
 		value, err := jsonschema.UnmarshalJSON(strings.NewReader(text))
 		require.NoError(t, err)
 		require.Error(t, schema.Validate(value), "%s", text)
+	}
+}
+
+func TestDocumentSaysWhichRoutesNeedCredentials(t *testing.T) {
+	t.Parallel()
+	var doc struct {
+		Security   []map[string][]string
+		Components struct {
+			SecuritySchemes map[string]struct{ Type, Scheme, Name string }
+		}
+		Paths map[string]map[string]struct{ Security json.RawMessage }
+	}
+	require.NoError(t, json.Unmarshal(httpapi.Document("dev"), &doc))
+	var accepted []string
+	for _, alternative := range doc.Security {
+		for name := range alternative {
+			scheme := doc.Components.SecuritySchemes[name]
+			accepted = append(accepted, scheme.Type+" "+scheme.Scheme+scheme.Name)
+		}
+	}
+	require.Equal(t, []string{"http bearer", "http basic", "apiKey " + access.Cookie, "mutualTLS "}, accepted)
+	for route, need := range httpapi.Needs() {
+		method, path, _ := strings.Cut(route, " ")
+		want := ""
+		if need == access.Everyone {
+			want = "[]"
+		}
+		require.Equal(t, want, string(doc.Paths[path][strings.ToLower(method)].Security), route)
+	}
+}
+
+// The database agrees with spec.PolicyPatch on the policy fields, their defaults, and the kinds of channel to which
+// each applies.
+func TestPolicyFieldsMatchTheDatabase(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	for _, of := range []string{"", `"mode": "fifo"`, `"kind": "stream"`, `"kind": "exchange", "type": "topic"`} {
+		channel := read[api.Channel](s.must(201, "PUT", "/v1/channels/c", "{"+of+"}"))
+		values := spec.SettingsOf(channel.Policy)
+		var columns, stored []string
+		for _, field := range spec.PolicyFields() {
+			if !slices.Contains(field.For, channel.Kind) && !slices.Contains(field.For, channel.Mode) {
+				require.NotContains(t, values, field.Path)
+				continue
+			}
+			want := field.Default
+			if d, err := time.ParseDuration(want); err == nil && want != "0" {
+				want = d.String()
+			} else if want == "" || want == "none" {
+				want = "[]"
+			}
+			require.Equal(t, strings.Trim(want, `"`), strings.Trim(values[field.Path], `"`), field.Path)
+			columns = append(columns, field.Column)
+		}
+		require.NoError(t, s.pool.QueryRow(t.Context(), `
+			select array_agg(s.name) from leat_core.channel_settings() s where leat_core.no_setting($1, $2, s.scope) is null`,
+			channel.Kind, channel.Mode).Scan(&stored))
+		require.ElementsMatch(t, columns, stored, of)
+		s.must(204, "DELETE", "/v1/channels/c", "")
 	}
 }

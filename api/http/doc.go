@@ -52,6 +52,6 @@
 // their rights, and routes.go says which right a request needs. Shutdown ends streaming responses.
 //
 // Reading order: routes.go, server.go, access.go, call.go, problem.go, then the file of a noun. subscribe.go belongs
-// together with streaming.go, accept.go and origin.go, and events.go with all_events.go. route.go and openapi.go make the
+// together with streaming.go and origin.go, and events.go with all_events.go. route.go and openapi.go make the
 // OpenAPI document.
 package httpapi

@@ -77,6 +77,6 @@
 // transaction of the application. SQL code can use leat.publish for that, or a relay can move
 // the rows that Watermill's SQL publisher has written.
 //
-// Reading order: topics.go; publisher.go, marshaler.go, metadata.go, delay.go, causes.go; subscriber.go,
-// subscription.go, received.go; inbox.go.
+// Reading order: topics.go; publisher.go, marshaler.go, metadata.go, causes.go; subscriber.go,
+// subscription.go; inbox.go.
 package pubsub

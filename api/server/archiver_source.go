@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"iter"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/eventstore/erasure"
 	"leat/queries"
 )
@@ -119,4 +121,18 @@ func (s logSource) EraseResidues(ctx context.Context, actor, reason string, resi
 
 func (s logSource) NoteRewrites(ctx context.Context, rewrites json.RawMessage) error {
 	return s.store.NoteRewrites(ctx, rewrites)
+}
+
+// continueIntoArchive makes message queries and proofs fall back to the archive for events that retention has dropped.
+func (b *broker) continueIntoArchive(ctx context.Context, location string) error {
+	if location == "" || location == ArchiveOff {
+		return nil
+	}
+	reader, err := archive.NewReader(ctx, location)
+	if err != nil {
+		return fmt.Errorf("open the archive: %w", err)
+	}
+	b.queries.ContinueInto(reader)
+	b.store.Archive = reader
+	return nil
 }

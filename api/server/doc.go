@@ -16,7 +16,7 @@
 // keeps its locks until its connection ends.
 //
 // Without pg_logical_emit_message, a row lock makes a repeated ack durable instead. Without pg_read_file, the doctor does not
-// know how much memory the server has. doctor_hosting.go lists the other functions that a hosted service may refuse.
+// know how much memory the server has. doctor.go lists the other functions that a hosted service may refuse.
 //
 // Reading order: config.go, server.go, broker.go, maintenance.go, doctor.go, first_admin.go, certificates.go, readiness.go, telemetry.go, database.go.
 package server

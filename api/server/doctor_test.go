@@ -2,8 +2,10 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -188,4 +190,83 @@ func TestDoctor_System(t *testing.T) {
 		healthy = examined(t, server.URL())
 		return healthy.OK
 	}, time.Minute, 100*time.Millisecond, "%+v", &healthy)
+}
+
+// With a large backlog, the doctor reads only the head of each queue. That gives the same wait times as a full scan.
+func TestDoctorOfALargeBacklog(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.NewYoung(t)
+	execute(t, pool, `
+		select leat_core.declare_channel('s', 'queue', 'standard', '{"max_priority": 9}', 'test');
+		select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test');
+		select leat.publish('s', 'x'), leat.publish('f', 'x', 'busy') from generate_series(1, 4);
+		select leat.nack('s', array(select receipt from leat.poll('s', 1)), 'deadLetter'), leat.poll('f', 1, '1 hour');
+		select leat.publish('s', 'x', priority => 5::smallint), leat.publish('f', 'x', n::text) from generate_series(1, 120) n;
+		select leat.publish(q, 'x', 'later', deliver_at => now() + interval '1 hour') from unnest('{s,f}'::text[]) q`)
+	q := queries.New(pool)
+	all, err := q.Backlogs(t.Context(), time.Minute)
+	require.NoError(t, err)
+	fronts, err := q.BacklogFronts(t.Context(), time.Minute)
+	require.NoError(t, err)
+	for i := range all {
+		require.EqualValues(t, 123, all[i].Ready)
+		all[i].Ready, all[i].Wait, all[i].InFlightFor = 103, fronts[i].Wait, fronts[i].InFlightFor // ages differ between the two reads
+	}
+	require.Equal(t, all, fronts)
+
+	report := func() string { return fmt.Sprint(Examine(t.Context(), pool).Checks) }
+	require.Contains(t, report(), "queue s has 1 dead letter")
+	execute(t, pool, `insert into leat.queue_runs select r.* from leat.queue_runs r, generate_series(1, 100) where r.state = 0`)
+	large := report()
+	require.Contains(t, large, "queue s has at least 1 dead letter")
+	require.Contains(t, large, "leat log partitions shows")
+	require.Contains(t, large, "the queue views differ from the log")
+}
+
+func TestDoctorWarnsOfARunawayChain(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t)
+	d := doctor{queries: queries.New(pool)}
+	d.flows(t.Context())
+	execute(t, pool, `
+		select leat_core.declare_channel(c, 'queue', 'standard', '{}', 'test') from unnest('{ping,pong}'::text[]) c;
+		insert into leat.projections (name, generation, version, state) values ('causes', 1, 1, 'live');
+		with recursive chain (id, n) as (
+		    select leat.publish('ping', 'x'), 0
+		    union all
+		    select leat.publish(('{pong,ping}'::text[])[n % 2 + 1], 'x', caused_by => array[id]), n + 1 from chain where n < 100)
+		insert into leat.channel_flows select 50, now(), max(id), 1, now() at time zone 'UTC', 1, 2 from chain`)
+	d.flows(t.Context())
+	require.True(t, d.checks[0].OK)
+	require.False(t, d.checks[1].OK)
+	require.Regexp(t, `runs away: it has grown by 100 messages in .*, through ping, pong\.`, d.checks[1].Detail)
+}
+
+func TestDoctorWarnsBeforeMemoryRunsOut(t *testing.T) {
+	t.Parallel()
+	const meminfo = "MemTotal:        1048576 kB\nMemFree: 1 kB\n"
+	require.EqualValues(t, 1<<30, serverMemory(meminfo, "max\n"))
+	require.EqualValues(t, 1<<29, serverMemory(meminfo, "536870912\n"))
+	require.Zero(t, serverMemory("", ""))
+
+	for detail, c := range map[string]struct {
+		use memoryUse
+		ok  bool
+	}{
+		"needs about 454 MiB for shared_buffers, 20 sessions and 5 partitions, and has 1024 MiB": {
+			memoryUse{shared: 128 << 20, serverLimit: 1 << 30, sessions: 20, partitions: 5, heap: 79, heapLimit: 100}, true,
+		},
+		"needs about 1698 MiB": {memoryUse{shared: 128 << 20, serverLimit: 1 << 30, sessions: 20, partitions: 1000}, false},
+		"cannot see":           {memoryUse{shared: 128 << 20, sessions: 20, partitions: 1000}, true},
+		"holds 90 MiB of":      {memoryUse{heap: 90 << 20, heapLimit: 100 << 20}, false},
+	} {
+		var d doctor
+		d.judgeMemory(c.use)
+		require.Len(t, d.checks, 1)
+		require.Contains(t, d.checks[0].Detail, detail)
+		require.Equal(t, c.ok, d.checks[0].OK, detail)
+	}
+
+	checks := examined(t, dbtest.URL(dbtest.New(t))).Checks
+	require.Regexp(t, `needs about \d{2,} MiB`, checks[slices.IndexFunc(checks, func(c api.Check) bool { return c.Name == "memory" })].Detail)
 }

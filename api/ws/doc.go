@@ -43,6 +43,6 @@
 //
 // It has no compression, which would need a megabyte for each connection, and no rate limits.
 //
-// Reading order: server.go, session.go, subscribe.go, commit.go, handover.go, consume.go,
+// Reading order: server.go, session.go, subscribe.go, commit.go, consume.go,
 // settle.go, working.go, poison_messages.go, accept.go.
 package ws

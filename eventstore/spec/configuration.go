@@ -2,6 +2,8 @@ package spec
 
 import (
 	"encoding/json"
+	"fmt"
+	"reflect"
 	"time"
 
 	"leat/eventstore/domain"
@@ -81,4 +83,56 @@ type Catalog struct {
 	Defaults      map[string]PolicyPatch // default policy of new channels, keyed by kind followed by mode
 	Applied       *Applied               // nil if no configuration was applied; without Drift
 	AppliedData   json.RawMessage        // data of the last config.applied event
+}
+
+// WithoutEmptySections returns the configuration with its empty sections omitted.
+func (c Configuration) WithoutEmptySections() Configuration {
+	for _, section := range reflect.ValueOf(&c).Elem().Fields() {
+		if section.Len() == 0 {
+			section.SetZero()
+		}
+	}
+	return c
+}
+
+// Warning describes a combination of settings that is valid but probably unintended, or returns "".
+func (p *PolicyPatch) Warning() string {
+	r := p.Retention
+	if isSet(p.Versioned) && (isSet(r.Age) || isSet(r.Bytes) || isSet(r.Messages)) {
+		return "The stream is versioned, and its retention removes the oldest messages of keys. Their state can then no longer be rebuilt from the stream."
+	}
+	return p.Retry.Warning()
+}
+
+// Warning describes retry backoff settings that are valid but probably unintended, or returns "".
+func (r *RetryPatch) Warning() string {
+	if base, most := r.BaseDelay, r.MaxDelay; base != nil && most != nil && *base > *most {
+		return fmt.Sprintf("The maximum delay is shorter than the base delay, so a retry waits at most %v. Raise the maximum delay to wait %v.", *most, *base)
+	}
+	return ""
+}
+
+func isSet[T comparable](value *T) bool {
+	var zero T
+	return value != nil && *value != zero
+}
+
+// ActionApply is the action of a Revision that records an applied configuration.
+const ActionApply = "apply"
+
+// Revision is a change of the catalog, as the log records it.
+type Revision struct {
+	Position domain.Position `json:"position" doc:"of its event"`
+	At       time.Time       `json:"at"`
+	Actor    string          `json:"actor,omitempty"`
+	Action   string          `json:"action" enum:"create,change,delete,apply" doc:"apply follows the changes that a configuration made"`
+	Kind     string          `json:"kind" enum:"channel,link,relay,mirror,schedule,user,vhost,token,config"`
+	Name     string          `json:"name" doc:"of a link: its channels and its match; of a configuration: the start of its digest"`
+	Settings []SettingChange `json:"settings,omitempty" nullable:"false" doc:"settings that changed; from is absent for a new object, and if the log no longer has the previous state"`
+}
+
+// RevisionPage is a page of the catalog's history, newest first.
+type RevisionPage struct {
+	Revisions  []Revision `json:"revisions" nullable:"false"`
+	NextCursor string     `json:"nextCursor,omitempty" doc:"absent on the last page"`
 }

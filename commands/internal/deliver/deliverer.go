@@ -9,6 +9,7 @@ import (
 
 	"leat/commands/internal/batch"
 	"leat/commands/internal/core"
+	"leat/commands/internal/telemetry"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
 	"leat/eventstore/quiet"
@@ -60,4 +61,61 @@ const roundBatches = 2
 // Run keeps the other brokers informed of this one's consumers, until the context ends.
 func (dl *Deliverer) Run(ctx context.Context) error {
 	return dl.env.Tasks.Every(ctx, time.Second, "consumers", dl.watchUses)
+}
+
+// wake makes the dispatchers of these channels look for messages.
+func (dl *Deliverer) wake(channels ...eventstore.ChannelID) {
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
+	for _, id := range channels {
+		if id == eventstore.AnyChannel {
+			dl.env.Channels.ForgetAll() // the settings of a channel may have changed
+			for _, d := range dl.dispatchers {
+				d.wake()
+			}
+			select {
+			case dl.checkNow <- struct{}{}: // the notifier may want more frequent checks now
+			default:
+			}
+		} else if d := dl.dispatchers[id]; d != nil {
+			d.wake()
+		}
+	}
+}
+
+// Gone makes the dispatcher of a deleted queue notify its consumers. Consumers on other brokers notice within a second.
+func (dl *Deliverer) Gone(queue string) {
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
+	for _, d := range dl.dispatchers {
+		if d.channel.Name == queue {
+			d.wake()
+		}
+	}
+}
+
+// WakeAll makes every dispatcher look at its queue and its waiters.
+func (dl *Deliverer) WakeAll() { dl.wake(eventstore.AnyChannel) }
+
+// countDeliveries counts messages that a consumer gets.
+func countDeliveries(m *telemetry.Metrics, deliveries []Delivery) {
+	again := 0
+	for i := range deliveries {
+		if deliveries[i].Attempt > 1 {
+			again++
+		}
+	}
+	m.Delivered.Add(float64(len(deliveries)))
+	m.Redelivered.Add(float64(again))
+}
+
+func traceDeliveries(ctx context.Context, t *telemetry.Traces, channel string, began time.Time, deliveries []Delivery) {
+	if t == nil {
+		return
+	}
+	messages := make([]telemetry.Received, len(deliveries))
+	for i, d := range deliveries {
+		messages[i] = telemetry.Received{Receipt: d.Receipt, MessageID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
+	}
+	t.Receive(ctx, channel, began, messages)
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
@@ -10,6 +11,8 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	httpapi "leat/api/http"
 )
 
 // version is the build version passed to Main.
@@ -104,4 +107,38 @@ func addCommands(c *cli, root *cobra.Command) {
 	group("Reference", openAPICommand(), versionCommand(c))
 	root.SetHelpCommandGroupID("Reference")
 	root.SetCompletionCommandGroupID("Reference")
+}
+
+// Commit is the commit that the program was built from, if the build has recorded it.
+var Commit string
+
+type versionResult struct {
+	Version string `json:"version"`
+	Commit  string `json:"commit,omitempty"`
+}
+
+func versionCommand(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use:   "version",
+		Short: "Print the version of this program; leat status shows the broker's",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return c.printer(cmd).show(versionResult{version, Commit}, func(t *table) {
+				t.row("leat version " + version)
+				if Commit != "" {
+					t.row("commit " + Commit)
+				}
+			})
+		},
+	}
+}
+
+func openAPICommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "openapi",
+		Short: "Print the OpenAPI document of the HTTP API, for client generators",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s\n", httpapi.Document(version))
+			return err
+		},
+	}
 }

@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"net"
 	"net/url"
 	"os"
 	"slices"
@@ -11,7 +14,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lmittmann/tint"
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
 	httpapi "leat/api/http"
 	"leat/api/server"
@@ -144,4 +149,42 @@ func parsePercent(text string) (int, error) {
 		return 0, fmt.Errorf("%q is not a number from 1 to 99", text)
 	}
 	return percent, nil
+}
+
+// newLogger makes a logger for a stream. It writes text to a terminal, and JSON otherwise.
+func newLogger(to io.Writer, level slog.Level) *slog.Logger {
+	if file, ok := to.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+		return slog.New(tint.NewTextHandler(to, &tint.Options{Level: level, TimeFormat: time.TimeOnly}))
+	}
+	return slog.New(slog.NewJSONHandler(to, &slog.HandlerOptions{Level: level, ReplaceAttr: readableDuration}))
+}
+
+// readableDuration writes a duration as 1.5s, because slog writes a number of nanoseconds without the
+// unit.
+func readableDuration(_ []string, a slog.Attr) slog.Attr {
+	if a.Value.Kind() == slog.KindDuration {
+		a.Value = slog.StringValue(a.Value.Duration().String())
+	}
+	return a
+}
+
+// systemdNotifier returns a function that sends the readiness notification for Type=notify units. It unsets the socket
+// variable, because child processes such as PostgreSQL would otherwise notify too.
+func systemdNotifier(log *slog.Logger) func() {
+	const variable = "NOTIFY_SOCKET"
+	socket := os.Getenv(variable)
+	_ = os.Unsetenv(variable) // it fails only for an invalid name
+	return func() {
+		if socket == "" {
+			return
+		}
+		conn, err := new(net.Dialer).DialContext(context.Background(), "unixgram", socket)
+		if err == nil {
+			defer conn.Close()
+			_, err = conn.Write([]byte("READY=1"))
+		}
+		if err != nil {
+			log.Error("tell systemd that the broker serves", "error", err)
+		}
+	}
 }
