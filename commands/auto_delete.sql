@@ -92,17 +92,17 @@ $$;
 create function leat_core.last_use(channel leat.channels) returns timestamptz
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    known timestamptz := greatest(channel.declared_at, (select max(u.used_until) from leat.queue_uses u where u.channel_id = channel.id));
+    known_use timestamptz := greatest(channel.declared_at, (select max(u.used_until) from leat.queue_uses u where u.channel_id = channel.id));
 begin
     if channel.kind = 'stream' then
-        return greatest(known, (select e.at from leat_core.stream_event(channel.id, 1::bigint << 62) e));
+        return greatest(known_use, (select e.at from leat_core.stream_event(channel.id, 1::bigint << 62) e));
     end if;
-    return greatest(known, coalesce(
+    return greatest(known_use, coalesce(
         (select e.at from leat_core.active_events() e
         where e.channel_id = channel.id and e.message_ids is not null and leat_core.is_use(e.kind, e.delivery, e.data)
         order by e.position desc
         limit 1),
-        (select leat_core.closed_use(channel, known, leat_core.active_from()) where channel.epoch < leat_core.active_from())));
+        (select leat_core.closed_use(channel, known_use, leat_core.active_from()) where channel.epoch < leat_core.active_from())));
 end
 $$;
 

@@ -27,10 +27,10 @@ create function leat_core.find_erasable(
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
-    channels integer[] := case when channel is not null then array(select c.id from leat.channels c where c.name = find_erasable.channel) end;
-    names    text[] := (select array_agg(n) from jsonb_array_elements(find_erasable.headers) h, jsonb_object_keys(h -> 0) n);
-    chosen   record;
-    likely   bigint[]; -- the events that may match; null: any
+    channels         integer[] := case when channel is not null then array(select c.id from leat.channels c where c.name = find_erasable.channel) end;
+    names            text[] := (select array_agg(n) from jsonb_array_elements(find_erasable.headers) h, jsonb_object_keys(h -> 0) n);
+    chosen           record;
+    candidate_events bigint[]; -- the events that may match; null: any
 begin
     if channels = '{}' then
         raise exception 'There never was a channel %.', to_json(channel) using errcode = 'LE002', column = 'channel';
@@ -63,19 +63,19 @@ begin
         after := (select e.position - 1 from leat_core.next_event(after + 1) e);
         next := upto;
         if after < upto then
-            select p.last, p.positions into next, likely from leat_core.search_index(find_erasable.key, null, channels, after + 1, upto, false, 10000) p;
-            next := least(next, case when likely is null then after + 100000 end);
+            select p.last, p.positions into next, candidate_events from leat_core.search_index(find_erasable.key, null, channels, after + 1, upto, false, 10000) p;
+            next := least(next, case when candidate_events is null then after + 100000 end);
         end if;
-        if likely = '{}' then -- return early: an empty array defeats partition pruning, and would lock all partitions
+        if candidate_events = '{}' then -- return early: an empty array defeats partition pruning, and would lock all partitions
             select '{}', 0 into origins, fresh;
             return;
-        elsif likely is not null then -- stop at 50,000 message copies: all are read, and one event may record thousands
+        elsif candidate_events is not null then -- stop at 50,000 message copies: all are read, and one event may record thousands
             next := coalesce((
                 select c.position
                 from (
                     select e.position, sum(cardinality(e.origin_ids)) over (order by e.position rows unbounded preceding) as copies
                     from leat.events e
-                    where e.position > after and e.position <= next and e.position = any (likely) and e.origin_ids is not null
+                    where e.position > after and e.position <= next and e.position = any (candidate_events) and e.origin_ids is not null
                 ) c
                 where c.copies >= 50000
                 order by c.position
@@ -93,7 +93,7 @@ begin
                 (
                     select e.position as origin, e.position, octet_length(e.payload) as size
                     from leat.events e
-                    where e.position > after and e.position <= next and (likely is null or e.position = any (likely))
+                    where e.position > after and e.position <= next and (candidate_events is null or e.position = any (candidate_events))
                       and e.kind = 'message.published' and (e.payload is not null or e.routing_key <> '')
                       and (channels is null or e.channel_id = any (channels))
                       and (find_erasable.key is null or e.routing_key = find_erasable.key)
@@ -107,7 +107,7 @@ begin
                     select array_agg(e.position order by i.origin, e.position) as events, array_agg(i.origin order by i.origin, e.position) as origins
                     from leat.events e
                     cross join lateral rows from (unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (origin, key)
-                    where e.position > after and e.position <= next and (likely is null or e.position = any (likely))
+                    where e.position > after and e.position <= next and (candidate_events is null or e.position = any (candidate_events))
                       and (channels is not null or find_erasable.key is not null)
                       and e.kind = 'message.copied' and e.origin_ids is not null
                       and (channels is null or e.channel_id = any (channels))
@@ -145,15 +145,15 @@ $$;
 create function leat_core.arrivals_of(origins bigint[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare
-    wanted int8multirange := leat_core.id_set(origins);
-    piece  record;
+    wanted       int8multirange := leat_core.id_set(origins);
+    search_range record;
 begin
     return query select o from unnest(origins) o where o >= low and o < high;
-    for piece in select * from leat_core.index_ranges(leat_core.message_terms(origins), greatest(low, lower(wanted)), high) loop
+    for search_range in select * from leat_core.index_ranges(leat_core.message_terms(origins), greatest(low, lower(wanted)), high) loop
         return query
         select e.position
         from leat.events e
-        where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+        where e.position between search_range.first and search_range.last and (search_range.positions is null or e.position = any (search_range.positions))
           and e.origin_ids is not null and wanted @> any (e.origin_ids);
     end loop;
 end
@@ -222,18 +222,18 @@ $$;
 create function leat_core.echoes_of(ids bigint[], channels integer[], keys text[], producers text[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare
-    wanted int8multirange := leat_core.id_set(ids);
-    later  bigint := greatest(low, coalesce(lower(wanted), 9223372036854775807));
-    piece  record;
+    wanted       int8multirange := leat_core.id_set(ids);
+    search_from  bigint := greatest(low, coalesce(lower(wanted), 9223372036854775807));
+    search_range record;
 begin
     -- Find the messages' events through the key index, which lists them under search terms derived from the message IDs
     -- (see leat_core.entries_in).
-    for piece in select * from leat_core.index_ranges(leat_core.message_terms(ids), later, high) loop
+    for search_range in select * from leat_core.index_ranges(leat_core.message_terms(ids), search_from, high) loop
         begin -- this subtransaction is rolled back to release its partition locks, as in leat_core.walk
             return query
             select e.position
             from leat.events e
-            where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+            where e.position between search_range.first and search_range.last and (search_range.positions is null or e.position = any (search_range.positions))
               and e.message_ids is not null and (channels is null or e.channel_id = any (channels))
               and (e.kind in ('message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered')
                   or e.kind = 'message.delivered' and e.routing_key <> ''
@@ -262,7 +262,7 @@ begin
         else e.kind in ('mirror.skipped', 'schedule.declared', 'config.applied') end
     union all
     select e.position
-    from leat_core.rare_log('{schedule.advanced}', later - 1, high - 1, channels) e
+    from leat_core.rare_log('{schedule.advanced}', search_from - 1, high - 1, channels) e
     where wanted @> (e.data ->> 'message_id')::bigint
     union all
     select e.position
@@ -271,11 +271,11 @@ begin
     -- Search for projection errors only if there is a custom projection: the errors of the built-in ones contain no
     -- message data.
     if exists (select from leat.projections p where p.name not in ('statistics', 'failures', 'consumers', 'causes')) then
-        for piece in select * from leat_core.index_ranges('{0}', later, high) loop
+        for search_range in select * from leat_core.index_ranges('{0}', search_from, high) loop
             return query
             select e.position
             from leat.events e
-            where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+            where e.position between search_range.first and search_range.last and (search_range.positions is null or e.position = any (search_range.positions))
               and e.kind in ('projection.failed', 'projection.retried', 'projection.skipped');
         end loop;
     end if;
@@ -314,13 +314,13 @@ $$;
 create function leat_core.deliveries_with_key(key text, channels integer[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare
-    piece record;
+    search_range record;
 begin
-    for piece in select * from leat_core.index_ranges(array[leat_core.key_term(key)], low, high) loop
+    for search_range in select * from leat_core.index_ranges(array[leat_core.key_term(key)], low, high) loop
         return query
         select e.position
         from leat.events e
-        where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+        where e.position between search_range.first and search_range.last and (search_range.positions is null or e.position = any (search_range.positions))
           and e.message_ids is not null and e.kind = 'message.delivered' and e.routing_key = key and (channels is null or e.channel_id = any (channels));
     end loop;
 end

@@ -6,20 +6,20 @@ language plpgsql stable set search_path = '' set enable_hashjoin = off set enabl
 set enable_seqscan = off set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column
 declare
-    seen  integer[];
-    front integer[] := array[start];
-    paths text[] := array(select c.name from leat.channels c where c.id = start);
-    hop   integer := 0;
+    seen     integer[];
+    frontier integer[] := array[start];
+    paths    text[] := array(select c.name from leat.channels c where c.id = start);
+    hop      integer := 0;
 begin
-    while front is not null loop
-        seen := seen || front;
-        return query select f.id, hop, f.path from unnest(front, paths) f (id, path);
+    while frontier is not null loop
+        seen := seen || frontier;
+        return query select f.id, hop, f.path from unnest(frontier, paths) f (id, path);
         hop := hop + 1;
         select array_agg(s.id), array_agg(s.path)
-        into front, paths
+        into frontier, paths
         from (
             select distinct on (l.id) l.id, case when backward then c.name || ' -> ' || f.path else f.path || ' -> ' || c.name end as path
-            from unnest(front, paths) f (id, path)
+            from unnest(frontier, paths) f (id, path)
             cross join lateral (
                 select l.target_id as id from leat.links l where not backward and l.source_id = f.id
                 union all
@@ -41,10 +41,10 @@ create function leat_core.check_order(source integer, target integer, field text
 language plpgsql stable set search_path = '' set enable_hashjoin = off set enable_mergejoin = off
 set plan_cache_mode = force_generic_plan as $$
 declare
-    way  text;
-    goal text;
+    upstream_path   text;
+    downstream_path text;
 begin
-    select w.path into goal
+    select w.path into downstream_path
     from leat_core.walk_links(target) w
     join leat.channels c on c.id = w.channel_id and (c.mode = 'fifo' or c.mode = 'stream' and c.amqp is null)
     order by w.hops, w.path
@@ -52,7 +52,7 @@ begin
     if not found then
         return;
     end if;
-    select u.path into way
+    select u.path into upstream_path
     from (
         select 0 as hops, '(dead letters) ' as path where source is null
         union all
@@ -67,7 +67,7 @@ begin
     order by u.hops, u.path
     limit 1;
     if found then
-        raise exception 'A FIFO queue or a stream would get messages that have no order: %', way || goal
+        raise exception 'A FIFO queue or a stream would get messages that have no order: %', upstream_path || downstream_path
             using errcode = 'LE023', column = field;
     end if;
 end
@@ -86,11 +86,11 @@ $$;
 create function leat_core.declare_link(source text, target text, spec leat.links, actor text, out link leat.links, out created boolean)
 language plpgsql set search_path = '' set lock_timeout = '10s' set enable_seqscan = off as $$
 declare
-    from_  leat.channels;
-    to_    leat.channels;
-    fixed  text;
-    way    text;
-    wanted leat.links := spec;
+    from_         leat.channels;
+    to_           leat.channels;
+    required_type text;
+    cycle_path    text;
+    wanted        leat.links := spec;
 begin
     perform leat_core.lock_topology();
     from_ := leat_core.live_channel(source, 'source');
@@ -100,14 +100,14 @@ begin
     elsif to_.id <> spec.target_id then
         raise exception 'There is no channel %.', to_json(target) using errcode = 'LE002', column = 'target';
     end if;
-    fixed := case from_.mode when 'direct' then 'exact' when 'fanout' then 'all' when 'topic' then 'topic' when 'headers' then 'headers' end;
-    if spec.match <> fixed and spec.match <> 'unmatched' then
-        raise exception 'match.type must be %, because % is a % exchange', fixed, source, from_.mode
+    required_type := case from_.mode when 'direct' then 'exact' when 'fanout' then 'all' when 'topic' then 'topic' when 'headers' then 'headers' end;
+    if spec.match <> required_type and spec.match <> 'unmatched' then
+        raise exception 'match.type must be %, because % is a % exchange', required_type, source, from_.mode
             using errcode = 'LE003', column = 'match.type';
     end if;
     wanted.source_id := from_.id;
     wanted.target_id := to_.id;
-    wanted.match := coalesce(spec.match, fixed, case when spec.headers is not null then 'headers' when spec.pattern is not null then 'topic' else 'all' end);
+    wanted.match := coalesce(spec.match, required_type, case when spec.headers is not null then 'headers' when spec.pattern is not null then 'topic' else 'all' end);
     wanted.header_mode := coalesce(spec.header_mode, case when wanted.match = 'headers' then 'all' end);
     wanted.enabled := coalesce(spec.enabled, true);
 
@@ -132,9 +132,9 @@ begin
         return;
     end if;
 
-    select w.path into way from leat_core.walk_links(to_.id) w where w.channel_id = from_.id;
+    select w.path into cycle_path from leat_core.walk_links(to_.id) w where w.channel_id = from_.id;
     if found then
-        raise exception 'The link would make a cycle: % -> %', source, way using errcode = 'LE022', column = 'target';
+        raise exception 'The link would make a cycle: % -> %', source, cycle_path using errcode = 'LE022', column = 'target';
     end if;
     perform leat_core.check_order(from_.id, to_.id, 'target');
     created := true;

@@ -3,9 +3,9 @@
 create function leat_core.declare_mirror(name text, stream text, target text, start text, actor text) returns boolean
 language plpgsql set search_path = '' as $$
 declare
-    was     leat.mirrors;
-    channel integer;
-    first   bigint;
+    existing leat.mirrors;
+    channel  integer;
+    first    bigint;
 begin
     perform leat_core.lock_topology();
     if stream <> '' then
@@ -15,17 +15,17 @@ begin
     else
         first := coalesce((select b.first_position from leat.log_begin b), 1);
     end if;
-    select m.* into was from leat.mirrors m where m.name = declare_mirror.name for update;
-    if found and was.channel_id is not distinct from channel then
-        if was.target = target then
+    select m.* into existing from leat.mirrors m where m.name = declare_mirror.name for update;
+    if found and existing.channel_id is not distinct from channel then
+        if existing.target = target then
             return false;
         end if;
-        first := was.next;
-        start := was.start;
+        first := existing.next;
+        start := existing.start;
     end if;
     perform leat_core.record_catalog('mirror.declared', channel, actor,
         jsonb_build_object('mirror', name, 'target', target, 'next', first, 'from', start));
-    return was.name is null;
+    return existing.name is null;
 end
 $$;
 

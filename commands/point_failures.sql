@@ -49,14 +49,14 @@ $$;
 create function leat_core.cursor_at(p leat.points, stream text, place bigint, part integer, held bigint) returns leat.point_cursors
 language plpgsql set search_path = '' as $$
 declare
-    own   integer := coalesce(case when held is not null then part end, leat_core.partition_at(p, place));
-    now_  leat.point_cursors;
-    start record;
+    own_partition integer := coalesce(case when held is not null then part end, leat_core.partition_at(p, place));
+    now_          leat.point_cursors;
+    start         record;
 begin
     perform leat_core.check_generation(p, stream, case when held < p.generation then held end);
     select c.* into now_ -- an erased message has no known partition, so take the cursor nearest to its offset
     from leat.point_cursors c
-    where c.channel_id = p.channel_id and c.name = p.name and c.partition = coalesce(own, c.partition)
+    where c.channel_id = p.channel_id and c.name = p.name and c.partition = coalesce(own_partition, c.partition)
     order by c.next_offset > place, c.next_offset desc
     limit 1;
     if not found or now_.lease <> held then
@@ -82,20 +82,20 @@ create function leat_core.count_failure(
 )
 language plpgsql set search_path = '' as $$
 declare
-    p        leat.points := leat_core.hold_point(stream, point);
-    failure  jsonb := jsonb_build_object('offset', place, 'generation', p.generation);
-    before   jsonb;
-    attempts integer;
+    p            leat.points := leat_core.hold_point(stream, point);
+    failure      jsonb := jsonb_build_object('offset', place, 'generation', p.generation);
+    old_failures jsonb;
+    attempts     integer;
 begin
     perform leat_core.check_generation(p, stream, generation, reader);
     part := (leat_core.cursor_at(p, stream, place, part, held)).partition;
-    before := case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> part::text end;
-    attempts := 1 + case when before @> failure then (before ->> 'attempts')::integer else 0 end;
+    old_failures := case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> part::text end;
+    attempts := 1 + case when old_failures @> failure then (old_failures ->> 'attempts')::integer else 0 end;
     reason := left(coalesce(reason, ''), 1000);
     if p.paused <> '' then
         outcome := 'stopped';
         return;
-    elsif attempts > 1 and (before ->> 'report')::bigint = report then
+    elsif attempts > 1 and (old_failures ->> 'report')::bigint = report then
         outcome := 'retry';
         delay := leat_core.point_backoff(p, attempts - 1);
         return;

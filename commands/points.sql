@@ -67,16 +67,16 @@ create function leat_core.advance_point(
 ) returns boolean
 language plpgsql set search_path = '' as $$
 declare
-    p     leat.points := leat_core.find_point(stream, point, held is null);
-    place record;
-    now_  leat.point_cursors;
+    p            leat.points := leat_core.find_point(stream, point, held is null);
+    stream_start record;
+    now_         leat.point_cursors;
 begin
     if (first between 0 and last) is not true then
         raise exception 'The first offset must be from 0 to the last one.' using errcode = 'LE003';
     end if;
-    place := leat_core.find_start(stream);
-    if last >= place.end_offset or epoch <> place.epoch then
-        perform leat_core.find_start(stream, 'offset', least(last, place.end_offset) + 1, known_epoch => epoch);
+    stream_start := leat_core.find_start(stream);
+    if last >= stream_start.end_offset or epoch <> stream_start.epoch then
+        perform leat_core.find_start(stream, 'offset', least(last, stream_start.end_offset) + 1, known_epoch => epoch);
     end if;
     select c.* into now_ from leat.point_cursors c where c.channel_id = p.channel_id and c.name = point and c.partition = part for update;
     p := leat_core.find_point(stream, point, held is null); -- reread, in case the point was reset during the lock wait
@@ -89,7 +89,7 @@ begin
         p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when p.partitions > 1 then p.key_pattern else '' end)
     then
         raise exception 'Point % of stream % is at offset %, not %.', point, stream, now_.next_offset, first
-            using errcode = 'LE037', detail = place.epoch || ':' || now_.next_offset;
+            using errcode = 'LE037', detail = stream_start.epoch || ':' || now_.next_offset;
     end if;
     perform leat_core.move_cursor(p, stream, part, last, actor);
     return true;
@@ -133,13 +133,13 @@ $$;
 create function leat_core.set_match(stream text, point text, match jsonb, actor text) returns void
 language plpgsql set search_path = '' as $$
 declare
-    rule jsonb := leat_core.checked_match(match);
-    p    leat.points := leat_core.hold_point(stream, point);
-    was  jsonb := p.match;
+    rule      jsonb := leat_core.checked_match(match);
+    p         leat.points := leat_core.hold_point(stream, point);
+    old_match jsonb := p.match;
 begin
     if p.match is distinct from rule then
         p.match := rule;
-        perform leat_core.begin_generation(p, leat_core.record_point(p, actor, jsonb_build_object('match', rule, 'previousMatch', was)));
+        perform leat_core.begin_generation(p, leat_core.record_point(p, actor, jsonb_build_object('match', rule, 'previousMatch', old_match)));
     end if;
 end
 $$;
@@ -160,12 +160,12 @@ returns table (stream_offset bigint, routing_key text, version bigint, message_i
     published_at timestamptz, generation bigint, caused_by bigint[])
 language plpgsql security definer set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_generic_plan as $$
 declare
-    p      leat.points := leat_core.find_point(stream, point, true);
-    start  record := leat_core.find_start(stream, 'offset', leat_core.point_next(p));
-    page   integer := case when p.match is null then max else greatest(max, 100) end;
-    room   integer := max;
-    first  bigint;
-    got    integer;
+    p         leat.points := leat_core.find_point(stream, point, true);
+    start     record := leat_core.find_start(stream, 'offset', leat_core.point_next(p));
+    page      integer := case when p.match is null then max else greatest(max, 100) end;
+    remaining integer := max;
+    first     bigint;
+    rows_read integer;
 begin
     if (max between 1 and 10000) is not true then
         raise exception 'max must be from 1 to 10000' using errcode = 'LE003', column = 'max';
@@ -182,18 +182,18 @@ begin
     end if;
     -- With a filter, a call examines at most 10,000 messages beyond the first match.
     for n in 0 .. case when p.match is null then 0 else 9999 / page end loop
-        exit when room = 0 or (first + n * page < start.end_offset) is not true;
+        exit when remaining = 0 or (first + n * page < start.end_offset) is not true;
         return query
         select m.stream_offset, m.routing_key,
             (select k.version from leat.stream_keys k where k.channel_id = p.channel_id and k.stream_offset = m.stream_offset),
             m.message_id, m.payload, coalesce(m.content_type, 'application/json'), m.headers, m.at, p.generation, leat_core.cause_ids(m.causes)
         from leat_core.matching_messages(p.channel_id, p.match, first + n * page, page) m
         order by m.stream_offset
-        limit room;
-        get diagnostics got = row_count;
-        room := room - got;
+        limit remaining;
+        get diagnostics rows_read = row_count;
+        remaining := remaining - rows_read;
     end loop;
-    perform leat_core.note_read(leat_core.live_channel(stream), case when room < max then 'readPoint' end);
+    perform leat_core.note_read(leat_core.live_channel(stream), case when remaining < max then 'readPoint' end);
 end
 $$;
 comment on function leat.read_point is 'Returns the next messages of a replication point that match its filter, without committing them; none while it is paused or backs off.';

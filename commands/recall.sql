@@ -9,10 +9,10 @@ language plpgsql stable rows 1000 set search_path = '' set enable_seqscan = off 
 set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
-    copies  bigint[]; -- ids that are not the position of an event
-    batches leat.events[];
-    reach   bigint;
-    total   integer;
+    copies          bigint[]; -- ids that are not the position of an event
+    batches         leat.events[];
+    search_distance bigint;
+    total           integer;
 begin
     if ids = '{}' then -- there would be no bounds by which to prune partitions
         return;
@@ -35,15 +35,15 @@ begin
         order by 1);
 
     -- A copy's event follows its id, nearly always closely. So search further only for the copies that are still missing.
-    foreach reach in array '{64, 4096, 262144, 10000000}'::bigint[] loop
+    foreach search_distance in array '{64, 4096, 262144, 10000000}'::bigint[] loop
         exit when copies = '{}';
         batches := array(
             select e
-            from unnest((select range_agg(int8range(c.id, c.id + reach)) from unnest(copies) c (id))) r (range)
+            from unnest((select range_agg(int8range(c.id, c.id + search_distance)) from unnest(copies) c (id))) r (range)
             cross join lateral (
                 select e from leat.events e
                 where e.origin_ids is not null and e.position > lower(r.range) and e.position <= upper(r.range)
-                  and (e.position between copies[1] and copies[cardinality(copies)] + reach or e.position < 0)
+                  and (e.position between copies[1] and copies[cardinality(copies)] + search_distance or e.position < 0)
                   and e.channel_id + 0 = channel
                   and copies[width_bucket(e.message_ids[cardinality(e.message_ids)], copies)] >= e.message_ids[1]
                 offset 0
@@ -55,7 +55,7 @@ begin
         where copies[width_bucket(i.id, copies)] = i.id;
         copies := array(
             select c.id from unnest(copies) c (id)
-            where reach < 4096 or c.id >= coalesce((select b.first_position from leat.log_begin b), 1) -- stop searching for dropped messages
+            where search_distance < 4096 or c.id >= coalesce((select b.first_position from leat.log_begin b), 1) -- stop searching for dropped messages
             except
             select unnest(e.message_ids) from unnest(batches) e
             order by 1);

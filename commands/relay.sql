@@ -95,13 +95,13 @@ $$;
 create function leat_core.place_relay(relay leat.relays) returns leat.relays
 language plpgsql set search_path = '' set lock_timeout = '1s' as $$
 declare
-    old      leat.relay_part := relay.parts[1];
-    table_   record;
-    wrong    text;
-    sequence text;
-    same     boolean; -- the table is still in the same PostgreSQL cluster
-    anew     boolean; -- the offset numbering of the table has restarted
-    last     bigint;
+    old               leat.relay_part := relay.parts[1];
+    table_            record;
+    wrong_columns     text;
+    sequence          text;
+    same_cluster      boolean; -- the table is still in the same PostgreSQL cluster
+    offsets_restarted boolean; -- the offset numbering of the table has restarted
+    last              bigint;
 begin
     select i.cluster, c.oid as relation, c.relfilenode as node into table_
     from leat.identity i, pg_class c
@@ -109,12 +109,12 @@ begin
     if not found then
         raise exception 'There is no table % to relay from.', relay.source using errcode = 'LE003', column = 'table';
     end if;
-    same := relay.cluster is not distinct from table_.cluster and old.after_transaction <= pg_snapshot_xmax(pg_current_snapshot());
-    if same and (relay.relation, relay.node) = (table_.relation, table_.node) then
+    same_cluster := relay.cluster is not distinct from table_.cluster and old.after_transaction <= pg_snapshot_xmax(pg_current_snapshot());
+    if same_cluster and (relay.relation, relay.node) = (table_.relation, table_.node) then
         return relay;
     end if;
 
-    select string_agg(w.name, ', ') into wrong
+    select string_agg(w.name, ', ') into wrong_columns
     from (values
         ('offset', '{int8}'::name[]),
         ('uuid', '{varchar,text,uuid}'),
@@ -125,17 +125,17 @@ begin
         select from pg_attribute a
         join pg_type t on t.oid = a.atttypid
         where a.attrelid = table_.relation and a.attname = w.name and t.typname = any (w.types) and not a.attisdropped);
-    if wrong is not null then
-        raise exception 'Table % was not made by Watermill''s SQL publisher. Its columns differ: %', relay.source, wrong
+    if wrong_columns is not null then
+        raise exception 'Table % was not made by Watermill''s SQL publisher. Its columns differ: %', relay.source, wrong_columns
             using errcode = 'LE003', column = 'table';
     end if;
     sequence := pg_get_serial_sequence(relay.source, 'offset');
-    anew := relay.relation <> table_.relation
+    offsets_restarted := relay.relation <> table_.relation
         or sequence is not null and coalesce(pg_sequence_last_value(sequence::regclass), 0) < relay.max_offset;
     relay.cluster := table_.cluster;
     relay.relation := table_.relation;
     relay.node := table_.node;
-    if relay.remove or (same and not anew) then
+    if relay.remove or (same_cluster and not offsets_restarted) then
         return relay;
     end if;
 
@@ -144,7 +144,7 @@ begin
     execute format('select coalesce(max("offset"), 0) from %s', relay.source) into last;
     relay.parts := array[
         -- There are three ranges: rows after the old cursor, rows up to it that were written since, and future rows.
-        row(old.after_transaction, old.after_offset, '18446744073709551615', 0, case when same then 1 else old.low end, last),
+        row(old.after_transaction, old.after_offset, '18446744073709551615', 0, case when same_cluster then 1 else old.low end, last),
         row('0', 0, old.after_transaction, old.after_offset, relay.max_offset + 1, last),
         row(pg_snapshot_xmin(pg_current_snapshot()), 0, null, null, last + 1, 9223372036854775807)]::leat.relay_part[];
     relay.max_offset := last;
@@ -254,7 +254,7 @@ create function leat_core.relay_step(name text, page integer, skip bigint defaul
     out moved integer, out more boolean, out restored boolean, out failure text)
 language plpgsql set search_path = '' as $$
 declare
-    before       leat.relays;
+    old_relay    leat.relays;
     relay        leat.relays;
     transactions xid8[];
     offsets      bigint[];
@@ -263,12 +263,12 @@ begin
     moved := 0;
     more := false;
     restored := false;
-    select r.* into before from leat.relays r where r.name = relay_step.name for update skip locked;
+    select r.* into old_relay from leat.relays r where r.name = relay_step.name for update skip locked;
     if not found then
         return;
     end if;
-    perform leat_core.guard_relay(before);
-    relay := before;
+    perform leat_core.guard_relay(old_relay);
+    relay := old_relay;
     if cardinality(relay.parts) = 1 then
         relay := leat_core.place_relay(relay);
         restored := cardinality(relay.parts) > 1;
@@ -311,7 +311,7 @@ begin
     relay.moved := relay.moved + moved;
     relay.moved_at := case when moved > 0 then clock_timestamp() else relay.moved_at end;
     relay.restored_at := case when restored then clock_timestamp() else relay.restored_at end;
-    if relay is distinct from before then
+    if relay is distinct from old_relay then
         perform leat_core.record_catalog('relay.advanced', relay.channel_id, 'leat', leat_core.relay_progress(relay));
     end if;
     if relay.failure is not null and failure is null then

@@ -24,11 +24,11 @@ create function leat_core.plan_republish(
 ) returns leat.republishes
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
-    channel leat.channels;
-    plan    leat.republishes;
-    drawn   bigint := (select s.last_value from leat.position_seq s);
-    ends    bigint;
-    unknown bigint;
+    channel       leat.channels;
+    plan          leat.republishes;
+    last_assigned bigint := (select s.last_value from leat.position_seq s);
+    range_end     bigint;
+    unknown       bigint;
 begin
     select c.* into channel
     from leat.channels c
@@ -45,8 +45,8 @@ begin
                 when 'stream' then 'to process a stream again, reset the replication point'
                 else 'name the queue that the consumer reads' end
             using errcode = 'LE003', column = 'ackedBy';
-    elsif from_position > drawn + 1 then
-        raise exception 'The log has not come so far: its last position is %.', drawn using errcode = 'LE052', column = 'from';
+    elsif from_position > last_assigned + 1 then
+        raise exception 'The log has not come so far: its last position is %.', last_assigned using errcode = 'LE052', column = 'from';
     elsif since > clock_timestamp() then
         raise exception 'That time is still to come.' using errcode = 'LE052', column = 'since';
     end if;
@@ -55,7 +55,7 @@ begin
         clock_timestamp(), 1, channel.kind = 'stream' and ids is null, 0, 0, 0, 0,
         0, 0, 0, 0, 0, 0, clock_timestamp(), false, acked_by, cardinality(ids), nullif(again, false));
     if ids <> '{}' then
-        unknown := (select unnest(ids) except select a.id from leat_core.arrivals(channel.id, ids[:width_bucket(drawn, ids)]) a order by 1 limit 1);
+        unknown := (select unnest(ids) except select a.id from leat_core.arrivals(channel.id, ids[:width_bucket(last_assigned, ids)]) a order by 1 limit 1);
         if unknown < (select b.first_position from leat.log_begin b) then
             raise exception 'Message % has left the log.', unknown using errcode = 'LE053', detail = (select b.first_position from leat.log_begin b);
         elsif unknown is not null then
@@ -66,20 +66,20 @@ begin
         plan.next := coalesce(ids[1], 1);
         plan.last := coalesce(ids[cardinality(ids)], 0);
     elsif plan.by_offset then
-        ends := coalesce((select e.stream_offset + coalesce(cardinality(e.message_ids), 1) from leat_core.last_events(null, array[channel.id]) e), 0);
-        if from_offset > ends then
-            raise exception 'Stream % ends before offset %; % is ahead.', to_json(source), ends, from_offset
-                using errcode = 'LE032', column = 'fromOffset', detail = leat_core.epoch_of(channel.id, channel.epoch) || ':' || ends;
+        range_end := coalesce((select e.stream_offset + coalesce(cardinality(e.message_ids), 1) from leat_core.last_events(null, array[channel.id]) e), 0);
+        if from_offset > range_end then
+            raise exception 'Stream % ends before offset %; % is ahead.', to_json(source), range_end, from_offset
+                using errcode = 'LE032', column = 'fromOffset', detail = leat_core.epoch_of(channel.id, channel.epoch) || ':' || range_end;
         end if;
         -- greatest and least ignore bounds that are null.
         plan.next := coalesce(
-            greatest(from_offset, leat_core.offset_at(channel.id, since, 0, ends), leat_core.offset_at(channel.id, 'infinity', 0, ends, from_position)),
-            leat_core.offset_at(channel.id, '-infinity', 0, ends));
+            greatest(from_offset, leat_core.offset_at(channel.id, since, 0, range_end), leat_core.offset_at(channel.id, 'infinity', 0, range_end, from_position)),
+            leat_core.offset_at(channel.id, '-infinity', 0, range_end));
         if from_offset is null then -- start after the trimmed range, from which retention may have kept isolated messages
             plan.next := greatest(plan.next, least((select s.first_offset from leat.streams s where s.channel_id = channel.id),
-                leat_core.offset_at(channel.id, 'infinity', 0, ends, coalesce((select b.first_position from leat.log_begin b), 1))));
+                leat_core.offset_at(channel.id, 'infinity', 0, range_end, coalesce((select b.first_position from leat.log_begin b), 1))));
         end if;
-        plan.last := least(to_offset + 1, leat_core.offset_at(channel.id, until, 0, ends), leat_core.offset_at(channel.id, 'infinity', 0, ends, to_position + 1), ends) - 1;
+        plan.last := least(to_offset + 1, leat_core.offset_at(channel.id, until, 0, range_end), leat_core.offset_at(channel.id, 'infinity', 0, range_end, to_position + 1), range_end) - 1;
     else
         plan.next := coalesce(leat_core.position_at(since - interval '1 minute', plan.from_position, plan.to_position + 1), plan.from_position);
         plan.last := coalesce(leat_core.position_at(until + interval '1 minute', plan.next, plan.to_position + 1) - 1, plan.to_position);
@@ -128,14 +128,14 @@ create function leat_core.republish(
 )
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 declare
-    stored leat.republishes;
-    upto   bigint;
-    entry  leat.channels;
-    page   record;
-    places integer[]; -- index of each message in the page, repeated for each channel that it reaches
-    dead   bigint := 0;
-    busy   boolean;
-    mark   jsonb := case when r.again then jsonb_build_object('leat-recall', r.id::text) else '{}' end;
+    stored        leat.republishes;
+    upto          bigint;
+    entry         leat.channels;
+    page          record;
+    page_indexes  integer[]; -- index of each message in the page, repeated for each channel that it reaches
+    dead          bigint := 0;
+    busy          boolean;
+    recall_header jsonb := case when r.again then jsonb_build_object('leat-recall', r.id::text) else '{}' end;
 begin
     if timeout_ms is not null then
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1);
@@ -162,7 +162,7 @@ begin
     end if;
     select count(*) as many, count(m.bytes) as kept, count(*) filter (where m.wanted and m.bytes is null) as gone, max(array[m.place, m.id]) as last,
         coalesce(array_agg(row(m.n, 1, entry.id, entry.mode, null, null, r.source_id, m.id, m.origin, null, null, m.priority, m.key,
-            null, null, r.actor, nullif(coalesce(m.headers - 'leat-recall' || mark, mark), '{}'))::leat.arrival)
+            null, null, r.actor, nullif(coalesce(m.headers - 'leat-recall' || recall_header, recall_header), '{}'))::leat.arrival)
             filter (where m.bytes is not null and (timeout_ms is not null or entry.linked)), '{}') as messages,
         array_agg(m.bytes) filter (where m.bytes is not null) as sizes,
         array_agg(m.id) filter (where m.bytes is not null and listing is not null) as selected,
@@ -187,15 +187,15 @@ begin
         select m.*, count(m.bytes) over (order by m.turn rows unbounded preceding) as n from sized m order by m.turn
     ) m;
     if timeout_ms is null then
-        places := case when entry.kind <> 'exchange' then leat_core.series(page.kept::integer) else '{}' end;
+        page_indexes := case when entry.kind <> 'exchange' then leat_core.series(page.kept::integer) else '{}' end;
         if page.messages <> '{}' then
-            places := places || (
+            page_indexes := page_indexes || (
                 select (leat_core.route(entry.id, array_agg(m.routing_key), array_agg(m.headers), array_agg(m.origin_id))).msg_indexes
                 from unnest(page.messages) m);
         end if;
     else
         select coalesce(array_agg(i.n) filter (where i.status = 'stored'), '{}'), count(*) filter (where i.dead), bool_or(i.status = 'busy')
-        into places, dead, busy
+        into page_indexes, dead, busy
         from leat_core.write_copies(page.messages, 'republish', false, timeout_ms) i;
         if busy then
             raise exception 'somebody publishes to where messages from % on go', page.messages[1].parent_id using errcode = '55P03';
@@ -204,8 +204,8 @@ begin
 
     select r.messages + count(*), r.bytes + coalesce(sum(page.sizes[p.n]), 0), r.unroutable + page.kept - count(*)
     into r.messages, r.bytes, r.unroutable
-    from (select distinct n from unnest(places) n) p (n);
-    r.copies := r.copies + cardinality(places);
+    from (select distinct n from unnest(page_indexes) n) p (n);
+    r.copies := r.copies + cardinality(page_indexes);
     r.dead := r.dead + dead;
     r.gone := r.gone + page.gone;
     r.next := coalesce(page.last[1], r.next);

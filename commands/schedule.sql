@@ -3,23 +3,23 @@
 create function leat_core.declare_schedule(spec jsonb, actor text) returns boolean
 language plpgsql set search_path = '' as $$
 declare
-    s   leat.schedules := jsonb_populate_record(null::leat.schedules, spec - 'payload');
-    was leat.schedules;
+    s        leat.schedules := jsonb_populate_record(null::leat.schedules, spec - 'payload');
+    existing leat.schedules;
 begin
     perform leat_core.lock_topology();
     s.channel_id := (leat_core.live_channel(spec ->> 'channel')).id;
     s.payload := decode(spec ->> 'payload', 'base64');
-    select x.* into was from leat.schedules x where x.name = s.name for update;
+    select x.* into existing from leat.schedules x where x.name = s.name for update;
     if (s.channel_id, s.cron, s.zone, s.routing_key, s.payload, s.content_type, s.headers, s.priority, s.ttl) is distinct from
-        (was.channel_id, was.cron, was.zone, was.routing_key, was.payload, was.content_type, was.headers, was.priority, was.ttl)
+        (existing.channel_id, existing.cron, existing.zone, existing.routing_key, existing.payload, existing.content_type, existing.headers, existing.priority, existing.ttl)
     then
         perform leat_core.record_catalog('schedule.declared', s.channel_id, actor, jsonb_build_object(
             'schedule', s.name, 'cron', s.cron, 'zone', s.zone, 'routing_key', s.routing_key, 'payload', spec -> 'payload',
             'content_type', s.content_type, 'headers', s.headers, 'priority', s.priority, 'ttl', s.ttl, 'actor', s.actor,
-            'next_at', case when (s.cron, s.zone) = (was.cron, was.zone) then was.next_at else s.next_at end,
-            'due_at', was.due_at, 'message_id', was.message_id::text));
+            'next_at', case when (s.cron, s.zone) = (existing.cron, existing.zone) then existing.next_at else s.next_at end,
+            'due_at', existing.due_at, 'message_id', existing.message_id::text));
     end if;
-    return was.name is null;
+    return existing.name is null;
 end
 $$;
 

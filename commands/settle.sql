@@ -82,9 +82,9 @@ $$;
 create function leat_core.shorten(value text, size integer) returns text
 language plpgsql immutable as $$
 declare
-    bytes bytea;
-    mark  text := format('… (cut from %s bytes)', octet_length(value));
-    upto  integer := size - octet_length(mark);
+    bytes  bytea;
+    suffix text := format('… (cut from %s bytes)', octet_length(value));
+    upto   integer := size - octet_length(suffix);
 begin
     if value is null or octet_length(value) <= size then
         return value;
@@ -93,7 +93,7 @@ begin
     while get_byte(bytes, upto) & 192 = 128 loop -- this byte is inside a character
         upto := upto - 1;
     end loop;
-    return convert_from(substr(bytes, 1, upto), 'UTF8') || mark;
+    return convert_from(substr(bytes, 1, upto), 'UTF8') || suffix;
 end
 $$;
 
@@ -103,31 +103,31 @@ $$;
 create function leat_core.receipt_outcome(queue integer, delivery bigint, message_id bigint) returns text
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
-    handed leat.events;
-    event  record;
-    until  timestamptz;
+    delivery_event leat.events;
+    event          record;
+    until          timestamptz;
 begin
-    select e.* into handed from leat_core.event(receipt_outcome.delivery) e
+    select e.* into delivery_event from leat_core.event(receipt_outcome.delivery) e
     where e.kind = 'message.delivered' and message_id = any (e.message_ids);
     if not found then
         return 'unknown';
-    elsif handed.channel_id <> queue then
+    elsif delivery_event.channel_id <> queue then
         return 'wrong_queue';
     end if;
-    until := handed.due_at;
+    until := delivery_event.due_at;
     for event in
         select e.kind, e.at, e.due_at, e.message_ids
-        from leat_core.closed_mentions(queue, message_id, handed.position, 'message.extended', leat_core.active_from()) e
-        where leat_core.active_from() > 1 and handed.position < leat_core.active_from()
+        from leat_core.closed_mentions(queue, message_id, delivery_event.position, 'message.extended', leat_core.active_from()) e
+        where leat_core.active_from() > 1 and delivery_event.position < leat_core.active_from()
         union all
         (select e.kind, e.at, e.due_at, e.message_ids
         from leat_core.active_events() e
         -- Use a row comparison, so that only the index events_batches can satisfy the ORDER BY. With channel_id =
         -- queue, the primary key could too, and the planner might scan the whole log.
-        where (e.channel_id, e.position) > (queue, handed.position) and e.channel_id <= queue
+        where (e.channel_id, e.position) > (queue, delivery_event.position) and e.channel_id <= queue
           -- This prunes earlier partitions. The subquery hides the position from the planner, which might otherwise
           -- expect only a few events after it.
-          and e.position > (select handed.position)
+          and e.position > (select delivery_event.position)
           and e.message_ids is not null
         order by e.channel_id, e.position
         limit (select null::bigint)) -- an unknown limit keeps the planner from sorting

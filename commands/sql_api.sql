@@ -50,10 +50,10 @@ create function leat.poll(
 )
 language plpgsql security definer set search_path = '' as $$
 declare
-    actor   text := leat_core.sql_actor(consumer, 'consumer');
-    entry   leat.channels := leat_core.live_channel(queue, kind => 'queue');
-    source  integer;
-    named   integer := entry.id; -- the channel whose name is in published_to
+    actor           text := leat_core.sql_actor(consumer, 'consumer');
+    entry           leat.channels := leat_core.live_channel(queue, kind => 'queue');
+    source          integer;
+    published_to_id integer := entry.id; -- the channel whose name is in published_to
 begin
     if max is null or max not between 1 and 1000 then
         raise exception 'max must be from 1 to 1000' using errcode = 'LE003', column = 'max';
@@ -74,8 +74,8 @@ begin
         if payload is null then
             select e.payload, coalesce(poll.headers, e.headers) into payload, headers from leat_core.event(origin_message_id) e;
         end if;
-        if source <> named then
-            named := source;
+        if source <> published_to_id then
+            published_to_id := source;
             published_to := (select c.name from leat.channels c where c.id = source);
         end if;
         headers := coalesce(headers, '{}');
@@ -103,7 +103,7 @@ declare
     channel  leat.channels := leat_core.live_channel(queue, kind => 'queue');
     fifo     boolean := channel.mode = 'fifo';
     actor    text := 'sql:' || session_user;
-    bad      record;
+    invalid  record;
     r        record; -- the receipts by delivery and message, as leat_core.ack_many needs them
     groups   record;
     statuses smallint[];
@@ -111,14 +111,14 @@ begin
     if cardinality(receipts) > 1000000 then
         raise exception 'receipts must hold at most 1,000,000 receipts, not %', cardinality(receipts) using errcode = 'LE003', column = 'receipts';
     end if;
-    select u.receipt, u.n - 1 as index into bad
+    select u.receipt, u.n - 1 as index into invalid
     from unnest(receipts) with ordinality u (receipt, n)
     where u.receipt is null or u.receipt !~ '^[1-9][0-9]{0,17}:[1-9][0-9]{0,17}$'
     order by u.n
     limit 1;
     if found then
-        raise exception '% is not a receipt: give the receipt of a delivery, such as 57:12', coalesce(quote_literal(left(bad.receipt, 100)), 'null')
-            using errcode = 'LE007', column = 'receipts', constraint = bad.index;
+        raise exception '% is not a receipt: give the receipt of a delivery, such as 57:12', coalesce(quote_literal(left(invalid.receipt, 100)), 'null')
+            using errcode = 'LE007', column = 'receipts', constraint = invalid.index;
     end if;
     select coalesce(array_agg(u.n order by u.delivery, u.message), '{}') as places,
         coalesce(array_agg(u.delivery order by u.delivery, u.message), '{}') as deliveries,

@@ -80,13 +80,13 @@ $$;
 create function leat_core.place_causes(caused_by bigint[], inout headers jsonb, out data jsonb)
 language plpgsql stable as $$ -- no SET clause: inherits the planner settings and search path of its caller
 declare
-    named text := lower(headers ->> 'leat-log');
+    named_log text := lower(headers ->> 'leat-log');
 begin
     data := leat_core.causes_data(caused_by);
-    if data is not null and named ~ '^[0-9a-f]{16}$' and jsonb_typeof(headers -> 'leat-log') = 'string' then
+    if data is not null and named_log ~ '^[0-9a-f]{16}$' and jsonb_typeof(headers -> 'leat-log') = 'string' then
         headers := headers - 'leat-log';
-        if named is distinct from leat.log_id() then
-            headers := headers || jsonb_build_object('leat-foreign-causes', translate(data ->> 'causedBy', '[] ', '') || '@' || named);
+        if named_log is distinct from leat.log_id() then
+            headers := headers || jsonb_build_object('leat-foreign-causes', translate(data ->> 'causedBy', '[] ', '') || '@' || named_log);
             data := null;
         end if;
     end if;
@@ -97,8 +97,8 @@ $$;
 create function leat_core.confirm(w leat.written, channel text, actor text) returns bigint[]
 language plpgsql as $$ -- no SET clause: inherits the planner settings and search path of its caller
 declare
-    conflict integer;
-    shut     text;
+    conflict            integer;
+    open_circuit_queues text;
 begin
     if w.statuses is null and w.dead is null then
         return w.ids;
@@ -123,14 +123,14 @@ begin
     elsif 'queue_full' = any (w.statuses) then
         raise exception 'The queue % is full.', w.notes[array_position(w.statuses, 'queue_full')] using errcode = 'LE092';
     end if;
-    select string_agg(distinct coalesce(d.name, channel), ', ') into shut
+    select string_agg(distinct coalesce(d.name, channel), ', ') into open_circuit_queues
     from (
         select w.names[array_position(w.target_ids, a.id)] from unnest(w.channels, w.dead) a (id, dead) where a.dead
         union all
         select o ->> 'target' from unnest(w.notes) answer, jsonb_array_elements(answer::jsonb) o where o -> 'dead' = 'true'
     ) d (name);
-    if shut is not null then
-        raise notice 'Messages were dead-lettered in % immediately: the circuit of their routing key is open.', shut
+    if open_circuit_queues is not null then
+        raise notice 'Messages were dead-lettered in % immediately: the circuit of their routing key is open.', open_circuit_queues
             using hint = 'leat.circuits says why, and leat.close_circuit(queue, routing_key, recover => true) lets the key go on.';
     end if;
     return w.ids;
@@ -160,12 +160,12 @@ create function leat_core.publish_batch(
 ) returns bigint[]
 language plpgsql set search_path = '' as $$
 declare
-    entry  leat.channels := leat_core.live_channel(channel);
-    count  integer := coalesce(cardinality(payloads), 0);
-    type   text := replace(left(pg_typeof(payloads)::text, -2), '"', ''); -- strips the quotes that appear if the caller has set quote_all_identifiers
-    bytes  bytea[];
-    bad    record;
-    extras jsonb[];
+    entry   leat.channels := leat_core.live_channel(channel);
+    count   integer := coalesce(cardinality(payloads), 0);
+    type    text := replace(left(pg_typeof(payloads)::text, -2), '"', ''); -- strips the quotes that appear if the caller has set quote_all_identifiers
+    bytes   bytea[];
+    invalid record;
+    extras  jsonb[];
 begin
     if exists (
         select from unnest(array[array_dims(payloads), array_dims(routing_keys), array_dims(headers), array_dims(content_types),
@@ -188,7 +188,7 @@ begin
             select case when not starts_with(u, E'\\x') or u !~ E'^\\\\x[[:xdigit:][:space:]]*$' then convert_to(u, 'UTF8') end
             from unnest(payloads::text[]) u);
     end if;
-    select u.n - 1 as index, u.fault into bad
+    select u.n - 1 as index, u.fault into invalid
     from (
         select u.n, case
             when u.n > count then 'payloads has fewer elements than another array'
@@ -205,8 +205,8 @@ begin
     if found then
         -- Programs get the index of the message as the constraint's name. psql shows that name only in
         -- verbose mode.
-        raise exception '%', case when count > 1 then format('message %s: ', bad.index) else '' end || bad.fault
-            using errcode = 'LE003', column = split_part(bad.fault, ' ', 1), constraint = bad.index;
+        raise exception '%', case when count > 1 then format('message %s: ', invalid.index) else '' end || invalid.fault
+            using errcode = 'LE003', column = split_part(invalid.fault, ' ', 1), constraint = invalid.index;
     end if;
 
     if caused_by is not null and headers is null then

@@ -14,15 +14,15 @@ create function leat_core.channels_of(ids bigint[], exact boolean) returns table
 language plpgsql stable rows 100
 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 declare
-    copies  bigint[]; -- the last batch of copies found, which probably contains the next id
-    channel integer;  -- the channel of the last batch of copies found
-    drawn   boolean;  -- an event has this position
+    copies       bigint[]; -- the last batch of copies found, which probably contains the next id
+    channel      integer;  -- the channel of the last batch of copies found
+    event_exists boolean;  -- an event has this position
 begin
-    for message_id, channel_id, drawn in
+    for message_id, channel_id, event_exists in
         select m.id, case when m.payload is not null or m.headers ? 'leat-erased' then m.channel_id end, m.at is not null
         from rows from (unnest(ids), leat_core.contents_at(ids)) m (id)
     loop
-        if not drawn and (message_id = any (copies)) is not true then
+        if not event_exists and (message_id = any (copies)) is not true then
             select c.message_ids, c.channel_id into copies, channel
             from (
                 select e.message_ids, e.channel_id from leat_core.active_events() e
@@ -42,7 +42,7 @@ begin
                 end;
             end if;
         end if;
-        if not drawn and message_id = any (copies) then
+        if not event_exists and message_id = any (copies) then
             channel_id := channel;
         end if;
         return next;

@@ -10,13 +10,13 @@ create function leat_core.erase_contents(ids bigint[], actor text, reason text, 
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 #variable_conflict use_column
 declare
-    low    bigint := (select min(i) from unnest(ids) i);
-    high   bigint := (select max(i) from unnest(ids) i);
-    why    jsonb := jsonb_strip_nulls(jsonb_build_object('reason', reason));
-    listed jsonb := case when edits is null then '{}' else jsonb_build_object('edits', edits) end;
-    part   record;
-    event  bigint;
-    erased bigint := 0;
+    low         bigint := (select min(i) from unnest(ids) i);
+    high        bigint := (select max(i) from unnest(ids) i);
+    reason_data jsonb := jsonb_strip_nulls(jsonb_build_object('reason', reason));
+    listed      jsonb := case when edits is null then '{}' else jsonb_build_object('edits', edits) end;
+    part        record;
+    event       bigint;
+    erased      bigint := 0;
 begin
     for part in
         select e.channel_id, array_agg(e.position order by e.position) as ids,
@@ -38,14 +38,14 @@ begin
         order by e.channel_id, e.chunk
     loop
         event := leat_core.append('message.erased', part.channel_id, erase_contents.actor, part.ids,
-            part.gone || why || case when part.last then listed else '{}' end);
+            part.gone || reason_data || case when part.last then listed else '{}' end);
         update leat.events e
         set payload = null, headers = jsonb_build_object('leat-erased', event)
         where e.position = any (part.ids) and e.position between low and high;
         erased := erased + cardinality(part.ids);
     end loop;
     if edits is not null then
-        perform leat_core.apply_edits(coalesce(event, leat_core.append('message.erased', null, actor, '{}', why || listed)));
+        perform leat_core.apply_edits(coalesce(event, leat_core.append('message.erased', null, actor, '{}', reason_data || listed)));
     end if;
     return erased;
 end
@@ -56,10 +56,10 @@ $$;
 create function leat_core.apply_edits(erasure bigint) returns void
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
-    edited bigint[] := array(
+    edited      bigint[] := array(
         select distinct p::bigint from leat_core.event(erasure) e, jsonb_path_query(e.data, '$.edits[*].events[*]') p order by 1);
-    before leat.key_pages[] := leat_core.entries_at(edited);
-    d      record;
+    old_entries leat.key_pages[] := leat_core.entries_at(edited);
+    d           record;
 begin
     perform set_config('leat.editing', 'on', true); -- lets these edits pass the trigger append_only
     for d in
@@ -98,7 +98,7 @@ begin
         where e.position = any (d.events) and e.position between d.events[1] and d.events[cardinality(d.events)];
     end loop;
     perform set_config('leat.editing', '', true);
-    perform leat_core.forget_entries(edited, before);
+    perform leat_core.forget_entries(edited, old_entries);
 end
 $$;
 

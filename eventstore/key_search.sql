@@ -54,15 +54,15 @@ $$;
 create function leat_core.dedup_terms(dedup_id text, upto bigint) returns integer[]
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 declare
-    piece   record;
-    origins bigint[];
+    search_range record;
+    origins      bigint[];
 begin
-    for piece in select * from leat_core.index_ranges(array[leat_core.dedup_term(dedup_id)], 1, upto + 1) loop
-        origins := origins || coalesce(piece.positions, array(
+    for search_range in select * from leat_core.index_ranges(array[leat_core.dedup_term(dedup_id)], 1, upto + 1) loop
+        origins := origins || coalesce(search_range.positions, array(
             select w.position
             from leat_core.walk($q$
                 select e.position from leat.events e where e.position >= $1 and e.position < $2 and e.data ->> 'dedupId' = $3
-            $q$, leat_core.parts(piece.first - 1, piece.last), dedup_id) w (position bigint)));
+            $q$, leat_core.parts(search_range.first - 1, search_range.last), dedup_id) w (position bigint)));
     end loop;
     return leat_core.dedup_term(dedup_id) || leat_core.message_terms(origins);
 end
@@ -78,17 +78,17 @@ create function leat_core.search_index(
 )
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 declare
-    whole int8range := int8range(low, high + 1);
-    rest  int8range := whole; -- the range not yet searched
-    span  leat.key_spans := leat_core.key_span_at(case when backwards then high else low end);
-    most  integer := enough; -- maximum index entries to read per search key in one step
-    terms integer[] := case
+    full_range  int8range := int8range(low, high + 1);
+    rest        int8range := full_range; -- the range not yet searched
+    span        leat.key_spans := leat_core.key_span_at(case when backwards then high else low end);
+    max_entries integer := enough; -- maximum index entries to read per search key in one step
+    terms       integer[] := case
         when span.low is null then null
         when dedup_id <> '' then leat_core.dedup_terms(dedup_id, least(high, (select s.high - 1 from leat.key_spans s order by s.low desc limit 1)))
         when routing_key <> '' then array[leat_core.key_term(routing_key)]
         else nullif(channels, '{}') end;
-    hits  record;
-    other record;
+    hits        record;
+    other       record;
 begin
     if terms is null then
         first := greatest(low, (select s.high from leat.key_spans s where backwards and span.low is null and s.low <= search_index.high order by s.low desc limit 1));
@@ -97,7 +97,7 @@ begin
     end if;
     positions := '{}';
     while span.low is not null and cardinality(positions) < enough loop
-        hits := leat_core.search_span(span, terms, channels, rest, backwards, most);
+        hits := leat_core.search_span(span, terms, channels, rest, backwards, max_entries);
         rest := rest - hits.searched;
         positions := positions || hits.positions;
         if rest && int8range(span.low, span.high) and cardinality(positions) < enough then
@@ -106,22 +106,22 @@ begin
             if terms <> channels and cardinality(channels) <= 100 then
                 other := leat_core.search_span(span, channels, channels, rest, backwards, enough);
                 if cardinality(other.positions) * 240.0 / (upper(other.searched) - lower(other.searched))
-                    < most::numeric / (upper(hits.searched) - lower(hits.searched))
+                    < max_entries::numeric / (upper(hits.searched) - lower(hits.searched))
                 then
                     rest := rest - other.searched;
                     positions := positions || other.positions;
                 end if;
             end if;
-            most := least(4 * most, 65536);
+            max_entries := least(4 * max_entries, 65536);
         end if;
         span := leat_core.key_span_at(case when backwards then upper(rest) - 1 else lower(rest) end);
     end loop;
     if leat_core.in_few_partitions(positions[1:enough]) <> positions then
         positions := leat_core.in_few_partitions(positions[1:enough]);
-        rest := whole - leat_core.range_up_to(positions[cardinality(positions)], backwards);
+        rest := full_range - leat_core.range_up_to(positions[cardinality(positions)], backwards);
     end if;
-    first := lower(whole - rest);
-    last := upper(whole - rest) - 1;
+    first := lower(full_range - rest);
+    last := upper(full_range - rest) - 1;
 end
 $$;
 
@@ -134,16 +134,16 @@ create function leat_core.search_span(
 )
 language plpgsql stable as $$ -- no SET clause: inherits the caller's planner settings and search path
 declare
-    term    integer;
-    entries bigint[];
-    got     bigint[];
+    term          integer;
+    entries       bigint[];
+    found_entries bigint[];
 begin
     searched := within * int8range(span.low, span.high);
     foreach term in array terms loop
-        got := leat_core.term_entries(span, term, searched, backwards, most);
-        entries := entries || got;
-        if cardinality(got) = most then
-            searched := searched * leat_core.range_up_to(leat_core.entry_position(got[most], span.high), backwards);
+        found_entries := leat_core.term_entries(span, term, searched, backwards, most);
+        entries := entries || found_entries;
+        if cardinality(found_entries) = most then
+            searched := searched * leat_core.range_up_to(leat_core.entry_position(found_entries[most], span.high), backwards);
         end if;
     end loop;
     positions := '{}';
@@ -191,27 +191,27 @@ $$;
 create function leat_core.term_entries(span leat.key_spans, term integer, within int8range, backwards boolean, most integer) returns bigint[]
 language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- inherits the search path and other planner settings
 declare
-    low     bigint := greatest(lower(within), (span.high - 1) & -268435456);
-    high    bigint := least(upper(within), span.high) - 1;
-    least_  bigint := leat_core.key_entry(term, low, 0);
-    highest bigint := leat_core.key_entry(term, high, 255);
-    page    leat.key_pages;
-    id      bigint := span.low;
-    since   bigint; -- the index pages still to read are those whose last entry is in [since, upto]
-    upto    bigint;
-    got     bigint[] := '{}';
+    low           bigint := greatest(lower(within), (span.high - 1) & -268435456);
+    high          bigint := least(upper(within), span.high) - 1;
+    lowest        bigint := leat_core.key_entry(term, low, 0);
+    highest       bigint := leat_core.key_entry(term, high, 255);
+    page          leat.key_pages;
+    id            bigint := span.low;
+    since         bigint; -- the index pages still to read are those whose last entry is in [since, upto]
+    upto          bigint;
+    found_entries bigint[] := '{}';
 begin
-    select p.* into page from leat.key_pages p where p.span = id and p.last >= least_ order by p.last limit 1;
+    select p.* into page from leat.key_pages p where p.span = id and p.last >= lowest order by p.last limit 1;
     if not found or low > high then
-        return got;
+        return found_entries;
     elsif page.last >= highest then -- the common case: all of the key's entries are on this one index page
-        got := page.entries;
+        found_entries := page.entries;
     else
         upto := coalesce((select min(p.last) from leat.key_pages p where p.span = id and p.last >= highest), highest);
-        since := least_;
-        while since <= upto and (cardinality(got) < most + 240) is not false loop -- loop, since an erasure may leave index pages with fewer than their 240 entries
-            select got || array_agg(e.entry), case when backwards then since else max(p.last) + 1 end, case when backwards then min(p.last) - 1 else upto end
-            into got, since, upto
+        since := lowest;
+        while since <= upto and (cardinality(found_entries) < most + 240) is not false loop -- loop, since an erasure may leave index pages with fewer than their 240 entries
+            select found_entries || array_agg(e.entry), case when backwards then since else max(p.last) + 1 end, case when backwards then min(p.last) - 1 else upto end
+            into found_entries, since, upto
             from (
                 (select * from leat.key_pages p where not backwards and p.span = id and p.last between since and upto order by p.last limit most / 240 + 2)
                 union all
@@ -219,6 +219,6 @@ begin
             ) p, unnest(p.entries) e (entry);
         end loop;
     end if;
-    return array(select e from unnest(got) e where e between least_ and highest order by case when backwards then ~ e else e end limit most);
+    return array(select e from unnest(found_entries) e where e between lowest and highest order by case when backwards then ~ e else e end limit most);
 end
 $$;

@@ -134,9 +134,9 @@ $$;
 create function leat_core.take_append_locks(locks integer[], wait boolean, room boolean default null, out refused integer[])
 language plpgsql as $$
 declare
-    covers integer[];
-    closed integer[]; -- the channel-level locks that could not be acquired
-    one    integer;
+    covers  integer[];
+    closed  integer[]; -- the channel-level locks that could not be acquired
+    lock_id integer;
 begin
     if (cardinality(locks) > 0) is not true then
         return;
@@ -146,25 +146,25 @@ begin
         covers := array(select distinct leat_core.covering_lock(l) from unnest(locks) l order by 1);
     end if;
     room := coalesce(room, leat_core.room_for_locks(cardinality(locks)));
-    foreach one in array covers loop
+    foreach lock_id in array covers loop
         if not (case
-            when wait and room then pg_advisory_xact_lock_shared(leat_core.lock_class('keys'), one) is not null
-            when wait then pg_advisory_xact_lock(leat_core.lock_class('keys'), one) is not null
-            when room then pg_try_advisory_xact_lock_shared(leat_core.lock_class('keys'), one)
-            else pg_try_advisory_xact_lock(leat_core.lock_class('keys'), one) end)
+            when wait and room then pg_advisory_xact_lock_shared(leat_core.lock_class('keys'), lock_id) is not null
+            when wait then pg_advisory_xact_lock(leat_core.lock_class('keys'), lock_id) is not null
+            when room then pg_try_advisory_xact_lock_shared(leat_core.lock_class('keys'), lock_id)
+            else pg_try_advisory_xact_lock(leat_core.lock_class('keys'), lock_id) end)
         then
-            closed := closed || one;
+            closed := closed || lock_id;
         end if;
     end loop;
     if room or closed is not null then
-        foreach one in array locks loop
+        foreach lock_id in array locks loop
             if not (case
-                when leat_core.covering_lock(one) = any (closed) then false
+                when leat_core.covering_lock(lock_id) = any (closed) then false
                 when not room then true
-                when wait then pg_advisory_xact_lock(leat_core.lock_class('key'), one) is not null
-                else pg_try_advisory_xact_lock(leat_core.lock_class('key'), one) end)
+                when wait then pg_advisory_xact_lock(leat_core.lock_class('key'), lock_id) is not null
+                else pg_try_advisory_xact_lock(leat_core.lock_class('key'), lock_id) end)
             then
-                refused := refused || one;
+                refused := refused || lock_id;
             end if;
         end loop;
     end if;

@@ -28,12 +28,12 @@ $$;
 create function leat_core.make_partitions(size bigint default null, ahead integer default 3) returns integer
 language plpgsql security definer set search_path = '' as $$
 declare
-    next_ bigint; -- the next position of the sequence
-    upper bigint;
-    ends  bigint;
-    reach bigint; -- the last position to cover
-    part  record;
-    made  integer := 0;
+    next_         bigint; -- the next position of the sequence
+    upper         bigint;
+    ends          bigint;
+    cover_to      bigint; -- the last position to cover
+    part          record;
+    created_count integer := 0;
 begin
     if not pg_try_advisory_xact_lock(leat_core.lock_class('partitions'), 1) then
         return 0;
@@ -47,25 +47,25 @@ begin
         -- Keep a spare partition even if the current one, created by a restore, already covers enough positions: an
         -- age-based rollover needs a partition to switch to.
         greatest(next_ + ahead * size - 1, min(p.high) filter (where ahead > 1))
-    into upper, ends, reach
+    into upper, ends, cover_to
     from leat_core.open_partitions() p
     where p.high > next_;
-    if ends is null and upper > reach then
+    if ends is null and upper > cover_to then
         return 0;
     end if;
     lock table only leat.events in share update exclusive mode nowait;
     for part in
         select next_ as low, ends as high where ends is not null
         union all
-        select p, p + size from generate_series(upper, reach, size) p
+        select p, p + size from generate_series(upper, cover_to, size) p
     loop
         -- The table is attached later, because "create table ... partition of" locks the whole log.
         perform leat_core.make_event_table('events_' || part.low);
         execute format('alter table leat.events attach partition leat.%I for values from (%s) to (%s)',
             'events_' || part.low, part.low, part.high);
-        made := made + 1;
+        created_count := created_count + 1;
     end loop;
-    return made;
+    return created_count;
 exception
     when lock_not_available or object_in_use then -- object_in_use: the calling session has an open query on the log
         return 0;

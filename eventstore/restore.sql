@@ -16,29 +16,29 @@ create function leat_core.notice_restore(starting boolean, seen bigint default n
     out data jsonb, out serving uuid)
 language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare
-    known    leat.home;
-    now_     leat.identity;
-    waits    boolean := current_setting('synchronous_standby_names') <> '' and current_setting('synchronous_commit') not in ('off', 'local');
-    branch_  text := leat_core.neon_branch();
-    replayed timestamptz;
-    promoted boolean; -- this server was running as a standby at the last commit
-    lost     boolean := false;
-    moved    boolean;
+    stored_home       leat.home;
+    now_              leat.identity;
+    waits_for_standby boolean := current_setting('synchronous_standby_names') <> '' and current_setting('synchronous_commit') not in ('off', 'local');
+    branch_           text := leat_core.neon_branch();
+    replayed          timestamptz;
+    promoted          boolean; -- this server was running as a standby at the last commit
+    lost              boolean := false;
+    moved             boolean;
 begin
     if pg_is_in_recovery() then
         return;
     end if;
     select i.* into now_ from leat.identity i;
-    select h.* into known from leat.home h;
-    serving := known.copy_id;
-    if seen > coalesce(known.restored, 0) and (seen_at < pg_postmaster_start_time() or known.timeline <> now_.timeline)
+    select h.* into stored_home from leat.home h;
+    serving := stored_home.copy_id;
+    if seen > coalesce(stored_home.restored, 0) and (seen_at < pg_postmaster_start_time() or stored_home.timeline <> now_.timeline)
         and not exists (select from leat_core.event(seen) e where e.at = seen_at)
     then
         lost := not exists (select from leat.log_begin b where b.first_position > seen)
             and not exists (select from leat.log_gaps g where seen between g.low and g.high);
     end if;
-    if not lost and (known.cluster, known.database, known.timeline, known.branch, known.synchronous)
-        = (now_.cluster, now_.database, now_.timeline, branch_, waits)
+    if not lost and (stored_home.cluster, stored_home.database, stored_home.timeline, stored_home.branch, stored_home.synchronous)
+        = (now_.cluster, now_.database, now_.timeline, branch_, waits_for_standby)
     then
         return;
     end if;
@@ -47,30 +47,30 @@ begin
     -- are blocked until this commits.
     perform set_config('synchronous_commit', 'local', true);
     lock table leat.home in share row exclusive mode;
-    select h.* into known from leat.home h;
+    select h.* into stored_home from leat.home h;
     if not found then
-        insert into leat.home (cluster, database, timeline, branch, synchronous) values (now_.cluster, now_.database, now_.timeline, branch_, waits)
+        insert into leat.home (cluster, database, timeline, branch, synchronous) values (now_.cluster, now_.database, now_.timeline, branch_, waits_for_standby)
         returning copy_id into serving;
         return;
     end if;
-    update leat.home h set cluster = now_.cluster, database = now_.database, timeline = now_.timeline, branch = branch_, synchronous = waits
+    update leat.home h set cluster = now_.cluster, database = now_.database, timeline = now_.timeline, branch = branch_, synchronous = waits_for_standby
     returning h.copy_id into serving;
-    moved := (known.cluster, known.database) <> (now_.cluster, now_.database);
+    moved := (stored_home.cluster, stored_home.database) <> (now_.cluster, now_.database);
     replayed := leat_core.if_available('pg_last_xact_replay_timestamp', null::timestamptz);
-    promoted := known.branch = branch_ and pg_postmaster_start_time() < replayed;
-    if not moved and known.branch = branch_ and not (lost and seen > coalesce(known.restored, 0)) and (known.timeline = now_.timeline
-        or (known.synchronous and promoted and (not starting or exists (select from leat.brokers b where b.until > clock_timestamp()))))
+    promoted := stored_home.branch = branch_ and pg_postmaster_start_time() < replayed;
+    if not moved and stored_home.branch = branch_ and not (lost and seen > coalesce(stored_home.restored, 0)) and (stored_home.timeline = now_.timeline
+        or (stored_home.synchronous and promoted and (not starting or exists (select from leat.brokers b where b.until > clock_timestamp()))))
     then
         return;
     end if;
     data := leat_core.begin_epoch(
         -- Estimate the time to which the database was restored. Add 100 ms to the last replayed commit, because commit
         -- times only roughly follow WAL order.
-        case when not moved and (lost or replayed is not null or known.branch <> branch_) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
+        case when not moved and (lost or replayed is not null or stored_home.branch <> branch_) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
         jsonb_build_object(
-            'from', jsonb_build_object('cluster', known.cluster::text, 'database', known.database::bigint, 'timeline', known.timeline),
+            'from', jsonb_build_object('cluster', stored_home.cluster::text, 'database', stored_home.database::bigint, 'timeline', stored_home.timeline),
             'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline)),
-        is_copy => moved or (served = known.copy_id
+        is_copy => moved or (served = stored_home.copy_id
             or promoted and leat_core.if_available('pg_last_wal_receive_lsn', null::pg_lsn) is not null) is not true);
     select h.copy_id into serving from leat.home h;
 end

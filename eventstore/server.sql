@@ -98,8 +98,8 @@ $$;
 create function leat_core.activity() returns setof pg_catalog.pg_stat_activity
 language plpgsql set search_path = '' as $$
 declare
-    acting   text := current_setting('role');
-    as_login boolean := acting <> 'none' and has_table_privilege(session_user, 'pg_catalog.pg_stat_activity', 'select');
+    acting_role text := current_setting('role');
+    as_login    boolean := acting_role <> 'none' and has_table_privilege(session_user, 'pg_catalog.pg_stat_activity', 'select');
 begin
     if has_table_privilege('pg_catalog.pg_stat_activity', 'select') then
         return query select a.* from pg_catalog.pg_stat_activity a where not as_login or a.usename is distinct from session_user;
@@ -107,7 +107,7 @@ begin
     if as_login then
         perform set_config('role', 'none', true);
         return query select a.* from pg_catalog.pg_stat_activity a where a.usename = session_user;
-        perform set_config('role', acting, true);
+        perform set_config('role', acting_role, true);
     end if;
 end
 $$;

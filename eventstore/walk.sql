@@ -198,10 +198,10 @@ $$;
 create function leat_core.dropped_state() returns table (data jsonb)
 language plpgsql stable rows 1 set search_path = '' set plan_cache_mode = force_custom_plan as $$
 declare
-    place bigint := (select b.event from leat.log_begin b);
+    drop_position bigint := (select b.event from leat.log_begin b);
 begin
-    if place is not null then
-        return query select e.data from leat.events e where e.position = place;
+    if drop_position is not null then
+        return query select e.data from leat.events e where e.position = drop_position;
     end if;
 end
 $$;

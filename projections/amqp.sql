@@ -58,29 +58,29 @@ $$;
 create function leat_core.hand_over(now_ timestamptz, queue leat.channels, inout parcels leat.parcel[], inout rest leat.parcel)
 language plpgsql stable as $$
 declare
-    room   bigint := leat_core.consumer_room(queue);
-    handed leat.parcel := rest;
-    floor  record;
+    free_slots bigint := leat_core.consumer_room(queue);
+    handed     leat.parcel := rest;
+    floor      record;
 begin
-    if room = 0 then
+    if free_slots = 0 then
         return;
     end if;
     floor := leat_core.floor_of(queue.id);
-    room := room - (select coalesce(sum(cardinality(p.ids)), 0) from unnest(parcels) p where p.channel_id = queue.id) - (
+    free_slots := free_slots - (select coalesce(sum(cardinality(p.ids)), 0) from unnest(parcels) p where p.channel_id = queue.id) - (
         select coalesce(sum(w.size), 0)
         from (
             select cardinality(r.ids) as size
             from leat_core.ready_runs(queue.id, queue.max_priority, floor.ids) r
             where r.expires_at is null or r.expires_at > now_
-            limit room
+            limit free_slots
         ) w);
     handed.expires_at := now_ + interval '5 s';
-    if room >= cardinality(rest.ids) then
+    if free_slots >= cardinality(rest.ids) then
         rest := handed;
-    elsif room > 0 then
-        select rest.ids[:room], rest.keys[:room], rest.origins[:room], rest.parents[:room]
+    elsif free_slots > 0 then
+        select rest.ids[:free_slots], rest.keys[:free_slots], rest.origins[:free_slots], rest.parents[:free_slots]
         into handed.ids, handed.keys, handed.origins, handed.parents;
-        select rest.ids[room + 1:], rest.keys[room + 1:], rest.origins[room + 1:], rest.parents[room + 1:]
+        select rest.ids[free_slots + 1:], rest.keys[free_slots + 1:], rest.origins[free_slots + 1:], rest.parents[free_slots + 1:]
         into rest.ids, rest.keys, rest.origins, rest.parents;
         parcels := parcels || handed;
     end if;

@@ -140,19 +140,19 @@ $$;
 create function leat_core.write_catalog(subject text, effect text, states jsonb[]) returns void
 language plpgsql set search_path = '' set enable_seqscan = off set enable_hashjoin = off set enable_mergejoin = off as $$
 declare
-    t       record;
-    source  text;
-    same    text;
-    written bigint := 0;
+    t              record;
+    source         text;
+    join_condition text;
+    written        bigint := 0;
 begin
     select * into strict t from leat_core.catalog_tables() c where c.name = subject;
     if effect = 'patch' and cardinality(states) = 1 then
         t.columns := array(select c from unnest(t.columns) c where states[1] ? c);
     end if;
     source := format('unnest($1) s (state), jsonb_populate_record(null::leat.%I, s.state) r', t.name);
-    same := format('(%s) = (%s)', leat_core.column_list('t.', t.keys), leat_core.column_list('r.', t.keys));
+    join_condition := format('(%s) = (%s)', leat_core.column_list('t.', t.keys), leat_core.column_list('r.', t.keys));
     if effect = 'remove' then
-        execute format('delete from leat.%I t using %s where %s', t.name, source, same) using states;
+        execute format('delete from leat.%I t using %s where %s', t.name, source, join_condition) using states;
         return;
     elsif effect = 'put' then
         execute format('insert into leat.%I (%s) select %s from %s on conflict (%s) do nothing', t.name,
@@ -162,7 +162,7 @@ begin
     end if;
     if written < cardinality(states) then
         execute format('update leat.%I t set (%s) = (select %s from jsonb_populate_record(t, s.state) n) from %s where %s', t.name,
-            leat_core.column_list('', t.columns), leat_core.column_list('n.', t.columns), source, same) using states;
+            leat_core.column_list('', t.columns), leat_core.column_list('n.', t.columns), source, join_condition) using states;
     end if;
 end
 $$;
@@ -172,10 +172,10 @@ $$;
 create function leat_core.remove_catalog(subject text, state jsonb) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    by_   text := jsonb_object_keys(state);
-    value text := state ->> by_;
+    key_column text := jsonb_object_keys(state);
+    value      text := state ->> key_column;
 begin
-    case subject || '.' || by_
+    case subject || '.' || key_column
     when 'links.id' then delete from leat.links where id = value::integer;
     when 'links.source_id' then delete from leat.links where source_id = value::integer;
     when 'links.target_id' then delete from leat.links where target_id = value::integer;

@@ -3,7 +3,7 @@
 create function leat_core.catalog_differences(subject text) returns table (log jsonb, view jsonb)
 language plpgsql stable set search_path = '' set work_mem = '8MB' as $$
 declare
-    same text := (
+    join_condition text := (
         select string_agg(format('t.%1$I::text = f.state ->> %1$L', k), ' and ')
         from leat_core.catalog_tables() c, unnest(c.keys) k
         where c.name = subject);
@@ -20,7 +20,7 @@ begin
             where f.state is null or t is null or jsonb_populate_record(t, f.state - 'next') is distinct from t
         ) d
         where d.log is not null or d.view ->> 'deleted_at' is null $q$,
-        subject, same)
+        subject, join_condition)
     using subject;
 end
 $$;
@@ -56,10 +56,10 @@ $$;
 create function leat_core.rebuild_catalog() returns bigint
 language plpgsql security definer set search_path = '' as $$
 declare
-    subject text;
-    batch   record;
-    changed bigint := 0;
-    clash   text;
+    subject         text;
+    batch           record;
+    changed         bigint := 0;
+    conflict_detail text;
 begin
     perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
     update leat.access set version = gen_random_uuid();
@@ -90,8 +90,8 @@ begin
     perform pg_notify('leat', '0');
     return changed;
 exception when unique_violation then
-    get stacked diagnostics clash = pg_exception_detail;
+    get stacked diagnostics conflict_detail = pg_exception_detail;
     raise exception 'A row of leat.% was removed by hand and then declared again, so the log has it twice. Delete the newer one, and rebuild again. %',
-        subject, clash using errcode = 'LE004';
+        subject, conflict_detail using errcode = 'LE004';
 end
 $$;

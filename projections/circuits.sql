@@ -12,9 +12,9 @@
 create function leat_core.fail_circuits(channel leat.channels, now_ timestamptz, actor text, reason text, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    failed  record;
-    circuit leat.circuits;
-    before  integer;
+    failed       record;
+    circuit      leat.circuits;
+    old_failures integer;
 begin
     for failed in
         select r.routing_key as key, array_agg(i.id order by i.id) as ids
@@ -27,8 +27,8 @@ begin
         select c.* into circuit from leat.circuits c where c.channel_id = channel.id and c.routing_key = failed.key;
         if coalesce(circuit.state, 'closed') = 'closed' then
             continue when not channel.circuit;
-            before := coalesce(circuit.failures, 0);
-            if before + cardinality(failed.ids) < channel.circuit_threshold then
+            old_failures := coalesce(circuit.failures, 0);
+            if old_failures + cardinality(failed.ids) < channel.circuit_threshold then
                 insert into leat.circuits as c (channel_id, routing_key, state, failures, changed_at)
                 values (channel.id, failed.key, 'closed', cardinality(failed.ids), now_)
                 on conflict on constraint circuits_pkey do update
@@ -37,7 +37,7 @@ begin
                 -- Open the circuit, blaming the message that reached the threshold. If the threshold was lowered so
                 -- that earlier failures already reach it, blame the first new message.
                 perform leat_core.trip_circuit(channel, now_, actor, failed.key,
-                    failed.ids[greatest(channel.circuit_threshold - before, 1)], reason, '{}');
+                    failed.ids[greatest(channel.circuit_threshold - old_failures, 1)], reason, '{}');
             end if;
         elsif circuit.state = 'closing' or (circuit.state = 'half_open' and circuit.message_id = any (failed.ids)) then
             perform leat_core.trip_circuit(channel, now_, actor, failed.key,
@@ -69,15 +69,15 @@ declare
     -- Whether this transaction is sure to see all messages of the key. That needs read committed and the append lock,
     -- which is only tried, because a settlement must not wait for an open publish. If false, the sweeper looks for
     -- missed messages later.
-    alone  boolean := leat_core.try_append_lock(leat_core.append_lock(channel.id, key))
+    has_append_lock boolean := leat_core.try_append_lock(leat_core.append_lock(channel.id, key))
         and current_setting('transaction_isolation') = 'read committed';
-    probe  timestamptz := case when culprit is not null and why <> 'non_retryable' then now_ + nullif(channel.circuit_cool_down, '0') end;
-    moved  bigint;
-    since  timestamptz; -- when the circuit was first opened, if that was earlier
+    probe           timestamptz := case when culprit is not null and why <> 'non_retryable' then now_ + nullif(channel.circuit_cool_down, '0') end;
+    moved           bigint;
+    since           timestamptz; -- when the circuit was first opened, if that was earlier
 begin
     insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
         admitted, late_arrivals)
-    values (channel.id, key, 'open', culprit, why, now_, now_, probe, trip_circuit.admitted, not alone)
+    values (channel.id, key, 'open', culprit, why, now_, now_, probe, trip_circuit.admitted, not has_append_lock)
     on conflict on constraint circuits_pkey do update
         set state = 'open', failures = 0, message_id = excluded.message_id, reason = excluded.reason,
             opened_at = coalesce(c.opened_at, excluded.opened_at), changed_at = excluded.changed_at,

@@ -79,20 +79,20 @@ set enable_bitmapscan = off
 set enable_hashjoin = off
 set enable_mergejoin = off as $$
 declare
-    known   record;
-    channel leat.channels;
-    picks   leat.pick[];
-    now_    timestamptz := clock_timestamp();
-    drawn   bigint[];      -- for each request that gets messages: its delivery, which is the position of its event
-    ends    timestamptz[]; -- the lease deadline of each delivery
-    pick    leat.pick;
-    parts   integer := 0;  -- number of picks that stop short of the last message of their queue row
-    rests   leat.pick[];   -- the last picked slice of each run that is only partly claimed
-    run     leat.queue_runs;
-    last    text; -- with key_concurrency: the last routing key that this call delivers from
-    floor   record;
-    before  bigint; -- dead index entries read so far; set if the scan starts at the low-water mark
-    done    text;
+    known               record;
+    channel             leat.channels;
+    picks               leat.pick[];
+    now_                timestamptz := clock_timestamp();
+    delivery_ids        bigint[];      -- for each request that gets messages: its delivery, which is the position of its event
+    lease_ends          timestamptz[]; -- the lease deadline of each delivery
+    pick                leat.pick;
+    parts               integer := 0;  -- number of picks that stop short of the last message of their queue row
+    partial_picks       leat.pick[];   -- the last picked slice of each run that is only partly claimed
+    run                 leat.queue_runs;
+    last                text; -- with key_concurrency: the last routing key that this call delivers from
+    floor               record;
+    dead_entries_before bigint; -- dead index entries read so far; set if the scan starts at the low-water mark
+    done                text;
 begin
     select c as channel, exists (select from leat.views_alive) as alive into known
     from leat.channels c
@@ -110,7 +110,7 @@ begin
     end if;
 
     if from_ids is null or channel.key_concurrency > 0 or channel.priority_ageing > interval '0' then
-        before := leat_core.claim_waste();
+        dead_entries_before := leat_core.claim_waste();
         floor := leat_core.floor_of(queue);
         from_ids := floor.ids;
     end if;
@@ -125,8 +125,8 @@ begin
     else
         picks := leat_core.pick_standard(channel, now_, wants, routing_keys, from_ids, grain);
     end if;
-    if before is not null then
-        if leat_core.claim_waste() - before + coalesce(floor.returns, 0) > 200 then
+    if dead_entries_before is not null then
+        if leat_core.claim_waste() - dead_entries_before + coalesce(floor.returns, 0) > 200 then
             perform leat_core.raise_floor(channel);
         end if;
     end if;
@@ -145,16 +145,16 @@ begin
     -- A pick is a slice of a run for one request. The picks of a run are adjacent, and start at its first message. Each
     -- request's first pick appears in request order.
     foreach pick in array picks loop
-        if drawn[pick.request] is null then
-            drawn[pick.request] := nextval('leat.position_seq');
-            ends[pick.request] := now_ + coalesce(leases[pick.request], channel.lease);
+        if delivery_ids[pick.request] is null then
+            delivery_ids[pick.request] := nextval('leat.position_seq');
+            lease_ends[pick.request] := now_ + coalesce(leases[pick.request], channel.lease);
         end if;
         if pick.start > 1 then
-            rests := trim_array(rests, 1);
+            partial_picks := trim_array(partial_picks, 1);
         end if;
         if pick.upto < pick.size then
             parts := parts + 1;
-            rests := rests || pick;
+            partial_picks := partial_picks || pick;
         end if;
     end loop;
 
@@ -164,14 +164,14 @@ begin
         -- If all messages come from one row of leat.queue_runs, simple statements are enough.
         if parts = 0 then
             update leat.queue_runs r
-            set state = $IN_FLIGHT, delivery = drawn[1], deliveries = r.deliveries + 1, due_at = ends[1], owner = consumers[1], returned = null
+            set state = $IN_FLIGHT, delivery = delivery_ids[1], deliveries = r.deliveries + 1, due_at = lease_ends[1], owner = consumers[1], returned = null
             where r.ctid = pick.tid
             returning r.* into run;
         else
             insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
                 delivery, due_at, owner, deliveries, keys)
             select r.channel_id, r.fifo, r.first_id, $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[:pick.upto], r.origins[:pick.upto],
-                r.headers, drawn[1], ends[1], consumers[1], r.deliveries + 1, r.keys[:pick.upto]
+                r.headers, delivery_ids[1], lease_ends[1], consumers[1], r.deliveries + 1, r.keys[:pick.upto]
             from leat.queue_runs r
             where r.ctid = pick.tid
             returning n.* into run;
@@ -180,9 +180,9 @@ begin
             where r.ctid = pick.tid;
         end if;
         insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids)
-        values (drawn[1], now_, 'message.delivered', queue, last, run.owner, drawn[1], ends[1], run.ids);
+        values (delivery_ids[1], now_, 'message.delivered', queue, last, run.owner, delivery_ids[1], lease_ends[1], run.ids);
         return query
-        select 1, drawn[1], ends[1], m.id, m.origin, coalesce(m.key, run.routing_key), (9 - run.rank)::smallint, run.deliveries,
+        select 1, delivery_ids[1], lease_ends[1], m.id, m.origin, coalesce(m.key, run.routing_key), (9 - run.rank)::smallint, run.deliveries,
             e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes
         from (select unnest(run.ids) as id, unnest(coalesce(run.origins, run.ids)) as origin, unnest(run.keys) as key) m
         cross join lateral leat_core.contents(m.origin, run.headers) e
@@ -192,7 +192,7 @@ begin
             insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
                 delivery, due_at, owner, deliveries, keys)
             select r.channel_id, r.fifo, r.ids[p.start], $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto], r.origins[p.start:p.upto],
-                r.headers, drawn[p.request], ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto]
+                r.headers, delivery_ids[p.request], lease_ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto]
             from unnest(picks) p
             join leat.queue_runs r on r.ctid = p.tid
             where p.upto < p.size;
@@ -200,28 +200,28 @@ begin
         if parts < cardinality(picks) then
             update leat.queue_runs r
             set ids = r.ids[p.start:], origins = r.origins[p.start:], keys = r.keys[p.start:], first_id = r.ids[p.start], state = $IN_FLIGHT,
-                delivery = drawn[p.request], deliveries = r.deliveries + 1, due_at = ends[p.request], owner = consumers[p.request], returned = null
+                delivery = delivery_ids[p.request], deliveries = r.deliveries + 1, due_at = lease_ends[p.request], owner = consumers[p.request], returned = null
             from unnest(picks) p
             where r.ctid = p.tid and p.upto = p.size;
         end if;
-        if cardinality(rests) > 0 then
+        if cardinality(partial_picks) > 0 then
             update leat.queue_runs r
             set ids = r.ids[p.upto + 1:], origins = r.origins[p.upto + 1:], keys = r.keys[p.upto + 1:], first_id = r.ids[p.upto + 1]
-            from unnest(rests) p
+            from unnest(partial_picks) p
             where r.ctid = p.tid;
         end if;
 
         -- The messages are sorted before the payloads are read, so that payloads are copied only once.
         return query
         with messages as materialized (
-            select * from leat_core.delivered(drawn)
+            select * from leat_core.delivered(delivery_ids)
         ), logged as (
             insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids)
-            select drawn[m.n], now_, 'message.delivered', queue, last, consumers[m.n], drawn[m.n], ends[m.n], array_agg(m.id order by m.rank, m.id)
+            select delivery_ids[m.n], now_, 'message.delivered', queue, last, consumers[m.n], delivery_ids[m.n], lease_ends[m.n], array_agg(m.id order by m.rank, m.id)
             from messages m
             group by m.n
         )
-        select m.n, drawn[m.n], ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
+        select m.n, delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
             e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes
         from messages m
         cross join lateral leat_core.contents(m.origin, m.extra) e
@@ -230,9 +230,9 @@ begin
 
     if not found then -- some payloads are in older, closed partitions of the log
         return query
-        select m.n, drawn[m.n], ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
+        select m.n, delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
             m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes
-        from rows from (leat_core.delivered(drawn), leat_core.contents_at(array(select o.origin from leat_core.delivered(drawn) o))) m
+        from rows from (leat_core.delivered(delivery_ids), leat_core.contents_at(array(select o.origin from leat_core.delivered(delivery_ids) o))) m
         cross join lateral leat_core.delivery_content(m.headers, m.payload, m.extra) e
         where m.at is not null;
     end if;

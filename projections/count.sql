@@ -37,16 +37,16 @@ $$;
 create function leat_core.tally(channel leat.channels, settled bigint, inout since bigint, inout held bigint, inout runs bigint, out ready bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
-    short   constant integer := 200;
-    now_    timestamptz := clock_timestamp();
-    floor   record := leat_core.floor_of(channel.id);
-    drawn   bigint := pg_sequence_last_value('leat.position_seq');
-    usable  boolean := settled is not null and exists (select from leat.views_alive) and not exists (select from leat.unplaced);
-    aside   bigint; -- messages in the queue that are not ready
-    change  record;
+    short_queue_size constant integer := 200;
+    now_             timestamptz := clock_timestamp();
+    floor            record := leat_core.floor_of(channel.id);
+    last_assigned    bigint := pg_sequence_last_value('leat.position_seq');
+    usable           boolean := settled is not null and exists (select from leat.views_alive) and not exists (select from leat.unplaced);
+    not_ready        bigint; -- messages in the queue that are not ready
+    change           record;
 begin
     if usable then
-        select coalesce(sum(cardinality(r.ids)), 0) into aside
+        select coalesce(sum(cardinality(r.ids)), 0) into not_ready
         from (
             select r.ids from leat_core.leased_runs(channel.id, floor.delivery) r
             union all
@@ -57,10 +57,10 @@ begin
         ) r;
     end if;
     -- Use the cached count if it belongs to this queue, and if reading the new events is cheaper than recounting.
-    if usable and since between greatest(channel.epoch, leat_core.active_from(), drawn - runs) and settled then
+    if usable and since between greatest(channel.epoch, leat_core.active_from(), last_assigned - runs) and settled then
         change := leat_core.held_change(channel.id, since, settled);
-        ready := held + change.total - aside;
-        if ready > short then
+        ready := held + change.total - not_ready;
+        if ready > short_queue_size then
             held := held + change.total - change.unsettled;
             since := settled;
             return;
@@ -78,10 +78,10 @@ begin
         select r.ids, r.expires_at from leat.queue_runs r
         where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $READY or r.due_at <= now_) and channel.mode = 'fifo'
     ) r;
-    since := case when runs > short then 0 end;
+    since := case when runs > short_queue_size then 0 end;
     held := null;
-    if runs > short and usable and drawn - settled < runs then
-        held := ready + aside - (leat_core.held_change(channel.id, settled, settled)).total;
+    if runs > short_queue_size and usable and last_assigned - settled < runs then
+        held := ready + not_ready - (leat_core.held_change(channel.id, settled, settled)).total;
         since := case when held is null then 0 else settled end;
     end if;
 end

@@ -112,14 +112,14 @@ create function leat_core.settle_dead_ids(queue integer, kind leat.event_kind, m
     target text default null) returns smallint[]
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
-    channel    leat.channels := leat_core.hold_queue(queue);
-    now_       timestamptz := clock_timestamp();
-    dead       record;
-    held       text[]; -- FIFO keys being recovered, which this function has locked in leat.lanes
-    runs       tid[];
-    behind     tid[]; -- rows of dead letters whose key has a circuit that is not closed
-    done       int8multirange;
-    unroutable int8multirange := '{}';
+    channel        leat.channels := leat_core.hold_queue(queue);
+    now_           timestamptz := clock_timestamp();
+    dead           record;
+    held           text[]; -- FIFO keys being recovered, which this function has locked in leat.lanes
+    runs           tid[];
+    behind_circuit tid[]; -- rows of dead letters whose key has a circuit that is not closed
+    done           int8multirange;
+    unroutable     int8multirange := '{}';
 begin
     -- An index finds a run only by the id of its first message. For all other messages, this searches the dead runs of
     -- the queue.
@@ -156,7 +156,7 @@ begin
     if kind = 'message.redriven' then
         select r.ids, r.unroutable into done, unroutable from leat_core.copy_dead(channel, now_, actor, leat_core.live_channel(target, 'to'), runs, expires_at => now_ + ttl) r;
     else
-        behind := array(
+        behind_circuit := array(
             select r.ctid
             from leat.queue_runs r
             join leat.circuits c on c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed'
@@ -167,12 +167,12 @@ begin
             select r.routing_key, array_agg(i.id) as ids
             from leat.queue_runs r
             cross join lateral unnest(r.ids) i (id)
-            where r.ctid = any (behind)
+            where r.ctid = any (behind_circuit)
             group by r.routing_key
         ) a
         where c.channel_id = queue and c.routing_key = a.routing_key;
-        done := (leat_core.move_runs(now_, kind, queue, actor, behind, expires => now_ + ttl, data => '{"admitted": true}')).ids
-            + (leat_core.move_runs(now_, kind, queue, actor, array(select u from unnest(runs) u except select u from unnest(behind) u),
+        done := (leat_core.move_runs(now_, kind, queue, actor, behind_circuit, expires => now_ + ttl, data => '{"admitted": true}')).ids
+            + (leat_core.move_runs(now_, kind, queue, actor, array(select u from unnest(runs) u except select u from unnest(behind_circuit) u),
                 expires => now_ + ttl)).ids;
         perform leat_core.free_lanes(now_, array[queue], held); -- locking the FIFO keys may have created empty rows in leat.lanes
     end if;

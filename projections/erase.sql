@@ -183,13 +183,13 @@ create function leat_core.follow_edits(ids bigint[], failures bigint[], renames 
 language plpgsql set search_path = '' as $$
 #variable_conflict use_column
 declare
-    wanted int8multirange := (select range_agg(int8range(i, i, '[]')) from unnest(ids) i);
-    causes jsonb := (
+    wanted   int8multirange := (select range_agg(int8range(i, i, '[]')) from unnest(ids) i);
+    causes   jsonb := (
         select jsonb_object_agg(e.position, e.data - 'stack') from leat.events e where e.position = any (failures) and e.kind = 'message.dead_lettered');
-    r      record;
-    channels integer[]; -- parallel arrays: channel, unexpired dedup id (olds) and its pseudonym (news)
-    olds     text[];
-    news     text[];
+    r        record;
+    channels integer[]; -- parallel arrays: channel, unexpired dedup id and its pseudonym
+    old_ids  text[];
+    new_ids  text[];
 begin
     -- Update the stored failure reason of other dead letters that share their dead-letter event with an erased message.
     if causes is not null then
@@ -201,14 +201,14 @@ begin
         update leat.checkpoint_runs q set cause = causes -> q.delivery::text where q.state = $DEAD and q.cause <> causes -> q.delivery::text;
     end if;
 
-    select array_agg(d.channel_id), array_agg(d.dedup_id), array_agg(leat_core.pseudonym(d.dedup_id)) into channels, olds, news
+    select array_agg(d.channel_id), array_agg(d.dedup_id), array_agg(leat_core.pseudonym(d.dedup_id)) into channels, old_ids, new_ids
     from jsonb_to_recordset(renames) x ("table" text, channel integer, old text, message bigint)
     join leat.dedup d on d.channel_id = x.channel and d.dedup_id = x.old and d.message_id = x.message
     where x."table" = 'dedup';
-    delete from leat.dedup d using unnest(channels, news) u (channel, new) where d.channel_id = u.channel and d.dedup_id = u.new;
+    delete from leat.dedup d using unnest(channels, new_ids) u (channel, new) where d.channel_id = u.channel and d.dedup_id = u.new;
     with renamed as (
         update leat.dedup d set dedup_id = u.new
-        from unnest(channels, olds, news) u (channel, old, new)
+        from unnest(channels, old_ids, new_ids) u (channel, old, new)
         where d.channel_id = u.channel and d.dedup_id = u.old
         returning d.channel_id, d.expires_at
     )

@@ -24,8 +24,8 @@ $$;
 create function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
-    since bigint;
-    back  record;
+    since          bigint;
+    returned_group record;
 begin
     select f.ids, f.delivery, f.position into ids, delivery, since
     from leat.queue_floors f
@@ -36,9 +36,9 @@ begin
         return;
     end if;
     returns := 0;
-    for back in select b.place, min(b.id) as id, count(*) as rows from leat_core.returned_after(queue, since) b group by b.place loop
-        ids[back.place] := least(coalesce(ids[back.place], 0), back.id);
-        returns := returns + back.rows;
+    for returned_group in select b.place, min(b.id) as id, count(*) as rows from leat_core.returned_after(queue, since) b group by b.place loop
+        ids[returned_group.place] := least(coalesce(ids[returned_group.place], 0), returned_group.id);
+        returns := returns + returned_group.rows;
     end loop;
 end
 $$;
@@ -97,19 +97,19 @@ $$;
 create function leat_core.raise_floor(channel leat.channels) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    stored leat.queue_floors;
-    known  record;
-    raised leat.queue_floors;
-    first  bigint;
+    stored        leat.queue_floors;
+    current_floor record;
+    raised        leat.queue_floors;
+    first         bigint;
 begin
     if current_setting('transaction_isolation') <> 'read committed' then -- at higher isolation levels, the snapshot may miss events committed since
         return;
     end if;
     raised.position := leat_core.settled_position(); -- read this position first, so that later statements see all events up to it
-    known := leat_core.floor_of(channel.id);
+    current_floor := leat_core.floor_of(channel.id);
     raised.ids := '{}';
     raised.delivery := coalesce((
-        select r.delivery from leat_core.leased_runs(channel.id, known.delivery) r where r.delivery <= raised.position order by r.delivery limit 1),
+        select r.delivery from leat_core.leased_runs(channel.id, current_floor.delivery) r where r.delivery <= raised.position order by r.delivery limit 1),
         raised.position + 1);
     if exists (select from leat_core.returned_after(channel.id, raised.position) offset 1000) then
         -- An open transaction is holding back the floor, and over 1,000 rows have become ready since. Every poll would
@@ -118,7 +118,7 @@ begin
     elsif channel.mode = 'fifo' then
         select l.head_id into first
         from leat.lanes l
-        where l.channel_id = channel.id and l.state = $LANE_READY and l.head_id between coalesce(known.ids[1], 0) and raised.position
+        where l.channel_id = channel.id and l.state = $LANE_READY and l.head_id between coalesce(current_floor.ids[1], 0) and raised.position
         order by l.head_id
         limit 1;
         raised.ids[1] := coalesce(first, raised.position + 1);
@@ -127,7 +127,7 @@ begin
             select r.first_id into first
             from leat.queue_runs r
             where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = place - 1
-              and r.first_id between coalesce(known.ids[place], 0) and raised.position
+              and r.first_id between coalesce(current_floor.ids[place], 0) and raised.position
             order by r.first_id
             limit 1;
             raised.ids[place] := coalesce(first, raised.position + 1);

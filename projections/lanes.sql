@@ -30,8 +30,8 @@ create function leat_core.free_lanes(
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    seen record;
-    room boolean := leat_core.room_for_locks(least(coalesce(cardinality(keys), 0), case when channels[1] = all (channels) then 1024 end));
+    seen     record;
+    can_lock boolean := leat_core.room_for_locks(least(coalesce(cardinality(keys), 0), case when channels[1] = all (channels) then 1024 end));
 begin
     -- Mark an empty lane for deletion only if no publish can be adding to it: this transaction must get its append
     -- lock, and the next statement must still find it empty. Otherwise it is kept, and ordered after the other lanes.
@@ -40,7 +40,7 @@ begin
         array_agg(case
             when l.in_flight = 0 and current_setting('transaction_isolation') = 'read committed'
                 and (select r.first_id from leat_core.lane_runs(x.channel, x.key, l.head_id) r limit 1) is null
-            then leat_core.try_append_lock(leat_core.append_lock(x.channel, x.key), room) end) as locked
+            then leat_core.try_append_lock(leat_core.append_lock(x.channel, x.key), can_lock) end) as locked
     into seen
     from (
         select coalesce(u.channel, channels[1]) as channel, u.key, coalesce(sum(u.count), 0) as count, min(u.head) as head

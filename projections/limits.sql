@@ -155,19 +155,19 @@ $$;
 create function leat_core.merge_size(queue integer, out messages bigint, out bytes bigint)
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    drawn bigint := (select s.last_value from leat.position_seq s);
-    first bigint := coalesce((
+    last_assigned bigint := (select s.last_value from leat.position_seq s);
+    first         bigint := coalesce((
         select s.since from leat.queue_sizes s where s.channel_id = queue and s.since is not null order by s.position desc limit 1), 0);
-    next  bigint := first;
+    next          bigint := first;
 begin
-    if drawn - first > 200 and current_setting('transaction_isolation') = 'read committed' then
+    if last_assigned - first > 200 and current_setting('transaction_isolation') = 'read committed' then
         next := leat_core.settled_position(); -- read this position first, so that the next statement sees all rows below it
     end if;
     with old as (
         delete from leat.queue_sizes s where s.channel_id = queue and s.position >= first returning s.*
     )
     insert into leat.queue_sizes as s (channel_id, position, since, messages, bytes)
-    select queue, drawn, next, coalesce(sum(o.messages), 0), coalesce(sum(o.bytes), 0) from old o
+    select queue, last_assigned, next, coalesce(sum(o.messages), 0), coalesce(sum(o.bytes), 0) from old o
     returning s.messages, s.bytes into messages, bytes;
 end
 $$;

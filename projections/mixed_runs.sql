@@ -67,10 +67,10 @@ $$;
 create function leat_core.key_ids(queue integer, key text, low bigint, most integer) returns int8multirange
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
-    tail   bigint := greatest(low, (select s.high from leat.key_spans s order by s.low desc limit 1)); -- the key index does not cover the log from this position on
-    ids    int8multirange;
-    events bigint[] := '{}';
-    piece  record;
+    tail         bigint := greatest(low, (select s.high from leat.key_spans s order by s.low desc limit 1)); -- the key index does not cover the log from this position on
+    ids          int8multirange;
+    events       bigint[] := '{}';
+    search_range record;
 begin
     if tail = low or tail < leat_core.active_from() then
         return int8multirange(int8range(low, null));
@@ -86,14 +86,14 @@ begin
     ) e
     having count(*) < 64 * most;
     while low < tail loop
-        piece := leat_core.search_index(key, null, array[queue], low, tail - 1, false, most + 1);
-        events := events || piece.positions;
+        search_range := leat_core.search_index(key, null, array[queue], low, tail - 1, false, most + 1);
+        events := events || search_range.positions;
         if ids is null or cardinality(events) > most then
             return null;
-        elsif piece.positions is null then
-            ids := ids + int8multirange(int8range(piece.first, piece.last, '[]'));
+        elsif search_range.positions is null then
+            ids := ids + int8multirange(int8range(search_range.first, search_range.last, '[]'));
         end if;
-        low := piece.last + 1;
+        low := search_range.last + 1;
     end loop;
     return ids + (
         select coalesce(range_agg(int8range(coalesce(c.ids[1], p), coalesce(c.ids[cardinality(c.ids)], p), '[]')), '{}')

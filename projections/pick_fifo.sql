@@ -16,17 +16,17 @@ create function leat_core.pick_fifo(
 language plpgsql
 set enable_sort = off as $$ -- leat_core.claim provides the other planner settings
 declare
-    total   integer := 0; -- messages that the requests still want
-    most    integer := 0; -- the largest request
+    total           integer := 0; -- messages that the requests still want
+    largest_request integer := 0;
     every cursor for
-        select l.ctid as tid, l.routing_key, l.head_id, case when most = 1 then 1 else (
-            select sum(r.size) from (select w.size from leat_core.lane_runs(queue, l.routing_key, l.head_id) w limit most) r) end as likely
+        select l.ctid as tid, l.routing_key, l.head_id, case when largest_request = 1 then 1 else (
+            select sum(r.size) from (select w.size from leat_core.lane_runs(queue, l.routing_key, l.head_id) w limit largest_request) r) end as estimated
         from leat.lanes l
         where l.channel_id = queue and l.state = $LANE_READY and l.head_id >= from_id
         order by l.head_id
         for update skip locked;
     keyed cursor for
-        select l.tid, k.key as routing_key, l.head_id, most::bigint as likely
+        select l.tid, k.key as routing_key, l.head_id, largest_request::bigint as estimated
         from (select distinct u.key from unnest(routing_keys) u (key)) k
         cross join lateral (
             select l.ctid as tid, l.head_id, l.state, l.due_at
@@ -37,32 +37,32 @@ declare
             for update skip locked
         ) l
         where l.state = $LANE_READY or (l.state = $LANE_WAITING and l.due_at <= now_);
-    source  refcursor;
-    lane    record;
-    run     leat.lane_run;
-    keys    text[];   -- the FIFO keys locked in this iteration
-    heads   bigint[];
-    tids    tid[];    -- ctids of the locked leat.lanes rows; null once expiring messages has moved them
-    likely  integer;  -- estimated number of messages of the locked FIFO keys
-    again   text[];   -- FIFO keys whose first messages have expired
-    behind  bigint[];
-    expired tid[];
-    budget  integer := 100; -- most rows of expired messages to handle in one call; the sweeper does the rest
-    picks   leat.pick[] := '{}';
-    needs   integer[] := wants;
-    open    integer[] := leat_core.series(cardinality(wants)); -- requests that want more messages
-    turn    integer := 1;                                      -- the request being served, as an index into the array open
-    request integer;
-    streak  integer := 0; -- messages that the request got in its turn
-    part    integer;
-    got     integer;
-    served  tid[];
-    counts  integer[];
-    empty   text[];
+    source          refcursor;
+    lane            record;
+    run             leat.lane_run;
+    keys            text[];   -- the FIFO keys locked in this iteration
+    heads           bigint[];
+    tids            tid[];    -- ctids of the locked leat.lanes rows; null once expiring messages has moved them
+    estimated       integer;  -- estimated number of messages of the locked FIFO keys
+    expired_keys    text[];   -- FIFO keys whose first messages have expired
+    behind          bigint[];
+    expired         tid[];
+    budget          integer := 100; -- most rows of expired messages to handle in one call; the sweeper does the rest
+    picks           leat.pick[] := '{}';
+    needs           integer[] := wants;
+    open            integer[] := leat_core.series(cardinality(wants)); -- requests that want more messages
+    turn            integer := 1;                                      -- the request being served, as an index into the array open
+    request         integer;
+    streak          integer := 0; -- messages that the request got in its turn
+    part            integer;
+    got             integer;
+    served          tid[];
+    counts          integer[];
+    empty           text[];
 begin
     foreach part in array wants loop
         total := total + part;
-        most := greatest(most, part);
+        largest_request := greatest(largest_request, part);
     end loop;
     if routing_keys is not null then
         open keyed;
@@ -72,20 +72,20 @@ begin
         source := every;
     end if;
     while total > 0 loop
-        keys := again;
+        keys := expired_keys;
         heads := behind;
         tids := null;
-        likely := case when again is null then 0 else total end;
-        while likely < total loop
+        estimated := case when expired_keys is null then 0 else total end;
+        while estimated < total loop
             fetch source into lane;
             exit when not found;
             keys := keys || lane.routing_key;
             heads := heads || lane.head_id;
             tids := tids || lane.tid;
-            likely := likely + least(coalesce(lane.likely, 0), most);
+            estimated := estimated + least(coalesce(lane.estimated, 0), largest_request);
         end loop;
         exit when keys is null;
-        again := null;
+        expired_keys := null;
         behind := null;
 
         for lane in
@@ -93,7 +93,7 @@ begin
                 select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
                 from leat_core.lane_runs(queue, k.key, k.head) r
                 where c.admitted is null or r.ids <@ c.admitted or r.expires_at <= now_
-                limit most + case when budget < 100 then budget else 0 end) as runs,
+                limit largest_request + case when budget < 100 then budget else 0 end) as runs,
                 coalesce(k.tid, (
                     select l.ctid from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1)) as tid
             from (select unnest(keys) as key, unnest(heads) as head, unnest(tids) as tid) k
@@ -120,7 +120,7 @@ begin
                         select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
                         from leat_core.lane_runs(queue, lane.key, lane.head) r
                         where r.ids <@ lane.admitted
-                        limit most);
+                        limit largest_request);
                 end if;
             end if;
             if (lane.runs[1]).expired then
@@ -130,7 +130,7 @@ begin
                     expired := expired || run.tid;
                     budget := budget - 1;
                 end loop;
-                again := again || lane.key;
+                expired_keys := expired_keys || lane.key;
                 behind := behind || lane.head;
                 continue;
             end if;

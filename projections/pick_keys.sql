@@ -38,18 +38,18 @@ create function leat_core.pick_in_turn(
 ) returns leat.pick[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    need   integer := (select sum(w) from unnest(wants) w);
-    ranks  integer[]; -- the ranks (priority levels) that have ready messages
-    lowest bigint;    -- the first ready message
-    few    text[];    -- the routing keys of all ready messages, if these take up only a few rows
-    busy   text[];
-    first  text;
-    key    text;
-    again  boolean := false; -- the search has wrapped around to the first key
-    keys   text[] := '{}';
-    run    record;
-    part   integer;
-    picks  leat.pick[] := '{}';
+    need           integer := (select sum(w) from unnest(wants) w);
+    ranks          integer[]; -- the ranks (priority levels) that have ready messages
+    lowest         bigint;    -- the first ready message
+    all_ready_keys text[];    -- the routing keys of all ready messages, if these take up only a few rows
+    busy           text[];
+    first          text;
+    key            text;
+    wrapped        boolean := false; -- the search has wrapped around to the first key
+    keys           text[] := '{}';
+    run            record;
+    part           integer;
+    picks          leat.pick[] := '{}';
 begin
     perform leat_core.need_read_committed('Polling a queue with keyConcurrency');
     select array_agg(k.rank), min(f.first_id) into ranks, lowest
@@ -63,7 +63,7 @@ begin
     if ranks is null then
         return picks;
     elsif from_ids is not null and routing_keys is null then -- for a short queue, avoid the index by key and its dead entries
-        select case when count(*) < 50 then array_agg(r.routing_key) end into few
+        select case when count(*) < 50 then array_agg(r.routing_key) end into all_ready_keys
         from (select r.routing_key from leat_core.ready_runs(channel.id, channel.max_priority, from_ids) r limit 50) r;
     end if;
     busy := array(
@@ -82,8 +82,8 @@ begin
     end if;
     key := first;
     while routing_keys is null and cardinality(keys) < need loop
-        if few is not null then
-            key := (select min(k) from unnest(few) k where k > key or key is null);
+        if all_ready_keys is not null then
+            key := (select min(k) from unnest(all_ready_keys) k where k > key or key is null);
         elsif key is null then
             select r.routing_key into key from leat.queue_runs r
             where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key is not null and r.first_id >= lowest
@@ -96,11 +96,11 @@ begin
             limit 1;
         end if;
         if key is null then
-            exit when again or first is null;
-            again := true;
+            exit when wrapped or first is null;
+            wrapped := true;
             continue;
         end if;
-        exit when again and key > first;
+        exit when wrapped and key > first;
         if key <> all (busy) and pg_try_advisory_xact_lock(leat_core.lock_class('turn'), leat_core.append_lock(channel.id, key)) then
             keys := keys || key;
         end if;
@@ -156,9 +156,9 @@ set enable_seqscan = off
 set enable_bitmapscan = off
 set enable_sort = off as $$
 declare
-    channel  leat.channels;
-    from_ids bigint[];
-    front    record; -- the queue's first ready rows; if there are no more, per-key lookups are skipped
+    channel    leat.channels;
+    from_ids   bigint[];
+    first_rows record; -- the queue's first ready rows; if there are no more, per-key lookups are skipped
 begin
     select c.* into channel from leat.channels c where c.id = queue and c.deleted_at is null and exists (select from leat.views_alive);
     if not found then
@@ -167,7 +167,7 @@ begin
         return '{}';
     end if;
     from_ids := (leat_core.floor_of(queue)).ids;
-    select count(*) as rows, array_agg(f.routing_key) as keys, bool_or(f.routing_key is null) as mixed into front
+    select count(*) as rows, array_agg(f.routing_key) as keys, bool_or(f.routing_key is null) as mixed into first_rows
     from (
         select r.routing_key from leat_core.ready_runs(queue, channel.max_priority, from_ids) r where channel.mode <> 'fifo'
         union all
@@ -175,13 +175,13 @@ begin
         where l.channel_id = queue and l.state = $LANE_READY and l.head_id >= coalesce(from_ids[1], 0) and channel.mode = 'fifo'
         limit cardinality(routing_keys)
     ) f;
-    if front.rows < cardinality(routing_keys) then
+    if first_rows.rows < cardinality(routing_keys) then
         return array(
             select unnest(routing_keys)
             intersect (
-                select unnest(front.keys)
+                select unnest(first_rows.keys)
                 union all
-                select unnest(r.keys) from leat_core.ready_runs(queue, channel.max_priority, from_ids) r where front.mixed));
+                select unnest(r.keys) from leat_core.ready_runs(queue, channel.max_priority, from_ids) r where first_rows.mixed));
     elsif channel.mode = 'fifo' then
         return array(
             select k from unnest(routing_keys) k

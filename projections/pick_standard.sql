@@ -134,34 +134,34 @@ $$;
 create function leat_core.divide_picks(picks leat.pick[], wants integer[], grain integer) returns leat.pick[]
 language plpgsql as $$
 declare
-    shares  integer[] := array_fill(0, array[cardinality(wants)]);
-    shared  leat.pick[] := '{}';
-    run     record;
-    total   integer := (select sum(p.upto - p.start + 1) from unnest(picks) p);
-    left_   integer := total;
-    open    integer := cardinality(wants); -- requests that want more than the even share
-    level   integer;
-    want    integer;
-    request integer := 1;
-    taken   integer;
-    part    integer;
+    shares    integer[] := array_fill(0, array[cardinality(wants)]);
+    shared    leat.pick[] := '{}';
+    run       record;
+    total     integer := (select sum(p.upto - p.start + 1) from unnest(picks) p);
+    remaining integer := total;
+    open      integer := cardinality(wants); -- requests that want more than the even share
+    level     integer;
+    want      integer;
+    request   integer := 1;
+    taken     integer;
+    part      integer;
 begin
     foreach want in array array(select w from unnest(wants) w order by w) loop
-        exit when want * open > left_;
-        left_ := left_ - want;
+        exit when want * open > remaining;
+        remaining := remaining - want;
         open := open - 1;
     end loop;
-    level := case when open = 0 then total else greatest(grain, left_ / open) end;
-    left_ := total;
+    level := case when open = 0 then total else greatest(grain, remaining / open) end;
+    remaining := total;
     for i in 1 .. cardinality(wants) loop
-        shares[i] := least(wants[i], level, left_);
-        left_ := left_ - shares[i];
+        shares[i] := least(wants[i], level, remaining);
+        remaining := remaining - shares[i];
     end loop;
     for i in 1 .. cardinality(wants) loop
-        exit when left_ = 0;
+        exit when remaining = 0;
         continue when shares[i] = wants[i];
         shares[i] := shares[i] + 1;
-        left_ := left_ - 1;
+        remaining := remaining - 1;
     end loop;
 
     for run in

@@ -23,17 +23,17 @@ $$;
 create function leat_core.selects(rule jsonb, key text, headers jsonb) returns boolean
 language plpgsql immutable set search_path = '' as $$
 declare
-    one text;
+    each_key text;
 begin
     if rule ->> 'type' = 'headers' then
         return (rule ->> 'mode' = 'any') = exists (
             select from jsonb_each(rule -> 'headers') p
             where (rule ->> 'mode' = 'any') = case p.value when 'null' then headers ? p.key else headers @> jsonb_build_object(p.key, p.value) end);
     end if;
-    foreach one in array key || case when headers ? 'amqp-keys' then
+    foreach each_key in array key || case when headers ? 'amqp-keys' then
         array(select k #>> '{}' from jsonb_path_query(headers, '$."amqp-keys"[*] ? (@.type() == "string")') k) end
     loop
-        if (case rule ->> 'type' when 'exact' then one = rule ->> 'pattern' else leat_core.topic_matches(rule ->> 'pattern', one) end) then
+        if (case rule ->> 'type' when 'exact' then each_key = rule ->> 'pattern' else leat_core.topic_matches(rule ->> 'pattern', each_key) end) then
             return true;
         end if;
     end loop;
@@ -161,15 +161,15 @@ $$;
 create function leat_core.skip_unmatched_before_trim(channel integer, low bigint, high bigint) returns void
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    behind record;
+    lagging record;
 begin
-    for behind in
+    for lagging in
         select p as point, c.partition, c.next_offset
         from leat.points p
         join leat.point_cursors c on c.channel_id = p.channel_id and c.name = p.name
         where p.channel_id = channel and (p.partitions > 1 or p.match is not null) and c.next_offset >= low and c.next_offset < high
     loop
-        perform leat_core.skip_unmatched(behind.point, behind.partition, behind.next_offset, high, 'leat');
+        perform leat_core.skip_unmatched(lagging.point, lagging.partition, lagging.next_offset, high, 'leat');
     end loop;
 end
 $$;

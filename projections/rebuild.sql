@@ -175,10 +175,10 @@ $$;
 create function leat_core.checkpoint(least_growth bigint default 100000) returns bigint
 language plpgsql set search_path = '' set plan_cache_mode = force_custom_plan as $$
 declare
-    settled bigint;
-    drawn   bigint;
-    held    bigint;
-    before  bigint;
+    settled         bigint;
+    last_assigned   bigint;
+    held            bigint;
+    last_checkpoint bigint;
 begin
     perform leat_core.need_read_committed('A checkpoint');
     perform leat_core.need_views();
@@ -186,12 +186,12 @@ begin
         return null;
     end if;
     settled := leat_core.settled_position();
-    select s.last_value into drawn from leat.position_seq s;
-    select coalesce(max(c.position), 0) into before from leat.checkpoints c;
+    select s.last_value into last_assigned from leat.position_seq s;
+    select coalesce(max(c.position), 0) into last_checkpoint from leat.checkpoints c;
     select coalesce(sum(cardinality(r.ids)), 0) into held from leat.queue_runs r;
     -- Skip the checkpoint if the log has grown too little, or if a long-open writer would make the list of included
     -- events too long. A later call makes it then.
-    if settled - before < greatest(least_growth, held / 2, 1) or drawn - settled > 100000 then
+    if settled - last_checkpoint < greatest(least_growth, held / 2, 1) or last_assigned - settled > 100000 then
         return null;
     end if;
     -- Skip the checkpoint if any messages still wait in leat.unplaced, because the views lack them. This is checked in

@@ -13,12 +13,12 @@ set enable_sort = off set plan_cache_mode = force_generic_plan as $$
 declare
     -- The start of the active partitions. leat_core.active_from could be stale here, because its value stays in a
     -- cached plan that does not read the log.
-    first  bigint := greatest(1, (select max(c.high) from leat.closed_partitions c), (select b.first_position from leat.log_begin b));
-    last   bigint := (select e.position from leat_core.active_events() e order by e.position desc limit 1);
-    place  bigint := first + floor(random() * (last - first));
-    page   bigint := floor(random() * pg_relation_size('leat.queue_runs') / current_setting('block_size')::integer);
-    picked leat.queue_runs;
-    part   record;
+    first        bigint := greatest(1, (select max(c.high) from leat.closed_partitions c), (select b.first_position from leat.log_begin b));
+    last         bigint := (select e.position from leat_core.active_events() e order by e.position desc limit 1);
+    sample_start bigint := first + floor(random() * (last - first));
+    page         bigint := floor(random() * pg_relation_size('leat.queue_runs') / current_setting('block_size')::integer);
+    picked       leat.queue_runs;
+    part         record;
 begin
     perform leat_core.need_views();
     if exists (select from leat.unplaced) then
@@ -34,7 +34,7 @@ begin
         from (
             select greatest(first, last - width + 1)
             union
-            (select e.position from leat_core.active_events() e where e.position >= place order by e.position limit 1)
+            (select e.position from leat_core.active_events() e where e.position >= sample_start order by e.position limit 1)
             union
             select picked.first_id
         ) w (low)

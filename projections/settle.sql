@@ -229,15 +229,15 @@ $$;
 create function leat_core.lock_receipts(channels integer[], deliveries bigint[], message_ids bigint[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    many   boolean := cardinality(message_ids) > 100; -- for many messages, it is cheaper to lock all rows of the deliveries
-    locked tid[];
+    lock_all boolean := cardinality(message_ids) > 100; -- for many messages, it is cheaper to lock all rows of the deliveries
+    locked   tid[];
 begin
     loop
         locked := array(
             select r.ctid
             from leat.queue_runs r
             where r.delivery = any (lock_receipts.deliveries) and r.state = $IN_FLIGHT and r.channel_id = any (channels)
-              and (many or r.ids && message_ids)
+              and (lock_all or r.ids && message_ids)
             order by r.delivery, r.first_id
             for update);
         -- While the statement waited for a lock, another transaction may have put the messages into other rows of
@@ -245,7 +245,7 @@ begin
         exit when not exists (
             select from leat.queue_runs r
             where r.delivery = any (lock_receipts.deliveries) and r.state = $IN_FLIGHT and r.channel_id = any (channels)
-              and (many or r.ids && message_ids) and (r.ctid in (select unnest(locked))) is not true);
+              and (lock_all or r.ids && message_ids) and (r.ctid in (select unnest(locked))) is not true);
     end loop;
 end
 $$;

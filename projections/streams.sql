@@ -207,12 +207,12 @@ $$;
 create function leat_core.trim_streams(page integer) returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
-    now_    timestamptz := clock_timestamp();
-    stream  record;
-    trimmed record;
-    room    bigint := page;
-    most    bigint;
-    oldest  timestamptz;
+    now_       timestamptz := clock_timestamp();
+    stream     record;
+    trimmed    record;
+    remaining  bigint := page;
+    read_limit bigint;
+    oldest     timestamptz;
 begin
     for stream in
         select s.channel_id, s.first_offset, s.first_bytes, s.first_at, least(h.next_offset, m.next) as upto, h.bytes, c.retention_bytes,
@@ -231,22 +231,22 @@ begin
             or (c.retention_age > '0' and coalesce(s.first_at, '-infinity') < now_ - c.retention_age))
         for update of s skip locked
     loop
-        most := greatest(stream.first_kept - stream.first_offset + 1, 16); -- read only slightly more than will be trimmed
+        read_limit := greatest(stream.first_kept - stream.first_offset + 1, 16); -- read only slightly more than will be trimmed
         loop
-            most := least(most, room, stream.upto - stream.first_offset);
+            read_limit := least(read_limit, remaining, stream.upto - stream.first_offset);
             select max(m.stream_offset) + 1 as first_offset, sum(m.size) as bytes
             into trimmed
             from (
                 select m.stream_offset, m.bytes as size, sum(m.bytes) over (order by m.stream_offset rows between unbounded preceding and 1 preceding) as before
-                from leat_core.stream_sizes(stream.channel_id, stream.first_offset, most::integer) m
+                from leat_core.stream_sizes(stream.channel_id, stream.first_offset, read_limit::integer) m
             ) m
             where m.stream_offset < stream.first_kept
                or (stream.retention_bytes > 0
                    and stream.bytes - stream.first_bytes - coalesce(m.before, 0) > stream.retention_bytes);
-            exit when trimmed.first_offset < stream.first_offset + most or most >= least(room, stream.upto - stream.first_offset)
+            exit when trimmed.first_offset < stream.first_offset + read_limit or read_limit >= least(remaining, stream.upto - stream.first_offset)
                 or (trimmed.first_offset is null and stream.first_kept <= stream.first_offset
                     and (stream.bytes - stream.first_bytes > nullif(stream.retention_bytes, 0)) is not true);
-            most := 4 * most;
+            read_limit := 4 * read_limit;
         end loop;
         oldest := (select e.at from leat_core.stream_event(stream.channel_id, coalesce(trimmed.first_offset, stream.first_offset)) e);
         continue when trimmed.first_offset is null and oldest is not distinct from stream.first_at;
@@ -258,9 +258,9 @@ begin
         perform leat_core.append('stream.trimmed', stream.channel_id, 'leat', null,
             jsonb_build_object('firstOffset', trimmed.first_offset, 'bytes', stream.first_bytes + trimmed.bytes));
         perform leat_core.trim_keys(stream.channel_id, trimmed.first_offset);
-        room := room - (trimmed.first_offset - stream.first_offset);
-        exit when room <= 0;
+        remaining := remaining - (trimmed.first_offset - stream.first_offset);
+        exit when remaining <= 0;
     end loop;
-    return room <= 0;
+    return remaining <= 0;
 end
 $$;

@@ -32,11 +32,11 @@ create function leat_core.join_point(
 )
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    theirs text; -- the routing key pattern of the other readers
+    group_pattern text; -- the routing key pattern of the other readers
 begin
     select d.created, d.channel_id, d.epoch into created, channel_id, epoch
     from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor) d;
-    select p.partitions, p.generation, p.match, p.key_pattern into shares, generation, match, theirs
+    select p.partitions, p.generation, p.match, p.key_pattern into shares, generation, match, group_pattern
     from leat.points p
     where p.channel_id = join_point.channel_id and p.name = point
     for no key update;
@@ -44,7 +44,7 @@ begin
         raise exception 'Stream % has no point %: it was deleted just now.', stream, point using errcode = 'LE033';
     end if;
     perform from leat.point_cursors c where c.channel_id = join_point.channel_id and c.name = point order by c.partition for no key update;
-    if theirs <> pattern then
+    if group_pattern <> pattern then
         if shares > 1 and exists (
             select from leat.point_cursors c
             where c.channel_id = join_point.channel_id and c.name = point
@@ -52,7 +52,7 @@ begin
               and ((c.owner).member <> join_point.member or (c.successor).member <> join_point.member))
         then
             raise exception 'The members of group % read with the key pattern %, not %. Stop them first, or give the point a filter (match) instead.',
-                point, coalesce(nullif(theirs, ''), '#'), coalesce(nullif(pattern, ''), '#') using errcode = 'LE034';
+                point, coalesce(nullif(group_pattern, ''), '#'), coalesce(nullif(pattern, ''), '#') using errcode = 'LE034';
         end if;
         update leat.points p set key_pattern = pattern where p.channel_id = join_point.channel_id and p.name = point;
     end if;

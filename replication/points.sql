@@ -21,49 +21,49 @@ create function leat_core.declare_point(
 )
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    place  record := leat_core.find_start(stream, hold => true);
-    have   leat.points;
-    shares integer := coalesce(partitions, 1);
-    rule   jsonb := leat_core.checked_match(match);
-    made   bigint;
+    stream_start record := leat_core.find_start(stream, hold => true);
+    existing     leat.points;
+    shares       integer := coalesce(partitions, 1);
+    rule         jsonb := leat_core.checked_match(match);
+    made         bigint;
 begin
-    channel_id := place.channel_id;
-    epoch := place.epoch;
-    select p.* into have from leat.points p where p.channel_id = place.channel_id and p.name = point;
+    channel_id := stream_start.channel_id;
+    epoch := stream_start.epoch;
+    select p.* into existing from leat.points p where p.channel_id = stream_start.channel_id and p.name = point;
     if not found then
         -- Only one transaction at a time can make a point of a stream.
-        perform from leat.channels c where c.id = place.channel_id for no key update;
-        select p.* into have from leat.points p where p.channel_id = place.channel_id and p.name = point;
+        perform from leat.channels c where c.id = stream_start.channel_id for no key update;
+        select p.* into existing from leat.points p where p.channel_id = stream_start.channel_id and p.name = point;
     end if;
-    created := have.name is null;
+    created := existing.name is null;
     if not created then
         -- The reader may have read beyond the committed offset. So an epoch from before a database restore is accepted
         -- only if the reader gives the offset that it has reached, and all earlier messages survived the restore.
         if kind <> 'offset' or not exists (
-            select from leat.past_epochs p where p.channel_id = place.channel_id and p.epoch = known_epoch and start_offset <= p.same_below)
+            select from leat.past_epochs p where p.channel_id = stream_start.channel_id and p.epoch = known_epoch and start_offset <= p.same_below)
         then
             perform leat_core.find_start(stream, 'offset', known_epoch => known_epoch);
         end if;
-        if have.partitions <> partitions then
-            raise exception 'Point % of stream % was made with partitions = %, not %.', point, stream, have.partitions, partitions
+        if existing.partitions <> partitions then
+            raise exception 'Point % of stream % was made with partitions = %, not %.', point, stream, existing.partitions, partitions
                 using errcode = 'LE034', column = 'partitions';
-        elsif match is not null and have.match is distinct from rule then
-            raise exception 'Point % of stream % has another filter: %.', point, stream, coalesce(have.match::text, 'none')
+        elsif match is not null and existing.match is distinct from rule then
+            raise exception 'Point % of stream % has another filter: %.', point, stream, coalesce(existing.match::text, 'none')
                 using errcode = 'LE034', column = 'match';
         end if;
         return;
     end if;
 
-    place := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch);
+    stream_start := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch);
     made := leat_core.append('point.created', channel_id, actor, null,
-        jsonb_build_object('point', point, 'partitions', shares, 'next', place.next_offset)
+        jsonb_build_object('point', point, 'partitions', shares, 'next', stream_start.next_offset)
             || case when rule is null then '{}' else jsonb_build_object('match', rule) end);
     insert into leat.points (channel_id, name, partitions, created_at, generation, match)
     select e.channel_id, point, shares, e.at, made, rule from leat_core.event(made) e;
     insert into leat.point_cursors (channel_id, name, partition, next_offset, committed_at)
-    select p.channel_id, p.name, g, place.next_offset, p.created_at
+    select p.channel_id, p.name, g, stream_start.next_offset, p.created_at
     from leat.points p, generate_series(0, shares - 1) g
-    where p.channel_id = place.channel_id and p.name = point;
+    where p.channel_id = stream_start.channel_id and p.name = point;
 end
 $$;
 
@@ -203,23 +203,23 @@ create function leat_core.reset_point(
 ) returns void
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    place record := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch, true);
-    moved bigint;
+    stream_start record := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch, true);
+    moved        bigint;
 begin
-    perform from leat.points p where p.channel_id = place.channel_id and p.name = point for update;
+    perform from leat.points p where p.channel_id = stream_start.channel_id and p.name = point for update;
     if not found then
         raise exception 'Stream % has no point %.', stream, point using errcode = 'LE033';
     end if;
     -- These locks order every commit either before the reset event or after this transaction.
-    perform from leat.point_cursors c where c.channel_id = place.channel_id and c.name = point order by c.partition for update;
-    moved := leat_core.append('point.reset', place.channel_id, actor, null, jsonb_build_object('point', point, 'next', place.next_offset,
-        'skipsFrom', least(place.next_offset, (
-            select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = place.channel_id and c.name = point))));
-    update leat.points p set generation = moved where p.channel_id = place.channel_id and p.name = point;
+    perform from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point order by c.partition for update;
+    moved := leat_core.append('point.reset', stream_start.channel_id, actor, null, jsonb_build_object('point', point, 'next', stream_start.next_offset,
+        'skipsFrom', least(stream_start.next_offset, (
+            select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = stream_start.channel_id and c.name = point))));
+    update leat.points p set generation = moved where p.channel_id = stream_start.channel_id and p.name = point;
     update leat.point_cursors c
-    set next_offset = place.next_offset, committed_at = e.at, owner = null, successor = null, lease = moved, leased_until = e.at
+    set next_offset = stream_start.next_offset, committed_at = e.at, owner = null, successor = null, lease = moved, leased_until = e.at
     from leat_core.event(moved) e
-    where c.channel_id = place.channel_id and c.name = point;
+    where c.channel_id = stream_start.channel_id and c.name = point;
 end
 $$;
 
