@@ -2,7 +2,7 @@
 -- leat.brokers, and idle time counts only while a broker listed there is serving.
 
 -- Brokers send a heartbeat every second. A gap longer than this counts as an outage.
-create function leat_core.outage_after() returns interval
+create function leat_core.outage_threshold() returns interval
 language sql immutable as $$
     select interval '2 s'
 $$;
@@ -39,7 +39,7 @@ begin
     if exists (select from leat.views_alive) then -- nobody can consume during a rebuild
         update leat.brokers b
         set resumed_at = now_, downtime = b.downtime + greatest(now_ - b.served_at, '0')
-        where b.id = broker and (interrupted or b.served_at < greatest(now_ - leat_core.outage_after(), pg_postmaster_start_time()));
+        where b.id = broker and (interrupted or b.served_at < greatest(now_ - leat_core.outage_threshold(), pg_postmaster_start_time()));
         update leat.brokers b set served_at = now_ where b.id = broker;
     end if;
     perform leat_core.record_use(array(
@@ -52,7 +52,7 @@ $$;
 create function leat_core.is_serving(broker leat.brokers) returns boolean
 language sql as $$
     select broker.until > clock_timestamp()
-        and broker.served_at >= greatest(clock_timestamp() - leat_core.outage_after(), pg_postmaster_start_time())
+        and broker.served_at >= greatest(clock_timestamp() - leat_core.outage_threshold(), pg_postmaster_start_time())
 $$;
 
 -- Reports whether a broker counts as dead: its heartbeat in leat.brokers has expired, although another broker has been
@@ -99,16 +99,16 @@ begin
     end if;
     return greatest(known_use, coalesce(
         (select e.at from leat_core.active_events() e
-        where e.channel_id = channel.id and e.message_ids is not null and leat_core.is_use(e.kind, e.delivery, e.data)
+        where e.channel_id = channel.id and e.message_ids is not null and leat_core.is_consumer_activity(e.kind, e.delivery, e.data)
         order by e.position desc
         limit 1),
-        (select leat_core.closed_use(channel, known_use, leat_core.active_from()) where channel.epoch < leat_core.active_from())));
+        (select leat_core.closed_last_use(channel, known_use, leat_core.active_from()) where channel.epoch < leat_core.active_from())));
 end
 $$;
 
 -- Reports whether an event of a queue shows a consumer at work.
 -- kinds: settles
-create function leat_core.is_use(kind leat.event_kind, delivery bigint, data jsonb) returns boolean
+create function leat_core.is_consumer_activity(kind leat.event_kind, delivery bigint, data jsonb) returns boolean
 language sql immutable as $$
     select delivery is not null
         or kind in ('message.acked', 'message.released', 'message.retried', 'message.discarded', 'message.lease_expired')
@@ -117,7 +117,7 @@ $$;
 
 -- Returns when a queue was last used according to the old, closed log partitions (eventstore/closed.sql). It does not
 -- search further back than the timestamp in the parameter known.
-create function leat_core.closed_use(channel leat.channels, known timestamptz, active bigint, out used timestamptz)
+create function leat_core.closed_last_use(channel leat.channels, known timestamptz, active bigint, out used timestamptz)
 language plpgsql stable set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
 declare
     part record;
@@ -126,7 +126,7 @@ begin
         begin
             select e.at into used
             from leat_core.events_in(part.low, part.high) e
-            where e.channel_id = channel.id and e.message_ids is not null and leat_core.is_use(e.kind, e.delivery, e.data)
+            where e.channel_id = channel.id and e.message_ids is not null and leat_core.is_consumer_activity(e.kind, e.delivery, e.data)
             order by e.position desc
             limit 1;
             raise sqlstate 'LE000';

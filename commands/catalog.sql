@@ -74,7 +74,7 @@ begin
         return next;
     end loop;
     if ops && array_remove(access, 'create_token') then
-        perform leat_core.need_admin();
+        perform leat_core.require_admin();
     end if;
 end
 $$;

@@ -66,7 +66,7 @@ $$;
 
 -- Returns the reason why settings of this scope do not apply to a channel of this kind and mode, or null if they do
 -- apply.
-create function leat_core.no_setting(kind text, mode text, scope text) returns text
+create function leat_core.why_inapplicable(kind text, mode text, scope text) returns text
 language sql immutable as $$
     select case
         when scope in ('all', kind, mode) or (scope = 'storing' and kind <> 'exchange') then null
@@ -86,7 +86,7 @@ begin
     return (
         select jsonb_object_agg(k.name, columns -> k.name)
         from (
-            select s.name from leat_core.channel_settings() s where leat_core.no_setting(channel.kind, channel.mode, s.scope) is null
+            select s.name from leat_core.channel_settings() s where leat_core.why_inapplicable(channel.kind, channel.mode, s.scope) is null
             union all
             select n from unnest('{name,kind,mode,amqp,durable_stream}'::text[]) n where columns -> n <> 'null'
         ) k);
@@ -102,9 +102,9 @@ declare
     setting record;
     target  leat.channels;
 begin
-    select s.name as key, leat_core.no_setting(kind, mode, s.scope) as fault into setting
+    select s.name as key, leat_core.why_inapplicable(kind, mode, s.scope) as fault into setting
     from leat_core.channel_settings() s
-    where policy ? s.name and leat_core.no_setting(kind, mode, s.scope) is not null
+    where policy ? s.name and leat_core.why_inapplicable(kind, mode, s.scope) is not null
     order by s.name
     limit 1;
     if found then

@@ -2,7 +2,7 @@
 -- takes. Password and token hashes are stored in leat.passwords and leat.token_secrets, never in an event.
 
 -- Refuses a state in which no administrator could log in.
-create function leat_core.need_admin() returns void
+create function leat_core.require_admin() returns void
 language plpgsql set search_path = '' as $$
 begin
     perform from leat.users u

@@ -116,8 +116,8 @@ begin
         end if;
         span := leat_core.key_span_at(case when backwards then upper(rest) - 1 else lower(rest) end);
     end loop;
-    if leat_core.in_few_partitions(positions[1:enough]) <> positions then
-        positions := leat_core.in_few_partitions(positions[1:enough]);
+    if leat_core.lockable_prefix(positions[1:enough]) <> positions then
+        positions := leat_core.lockable_prefix(positions[1:enough]);
         rest := full_range - leat_core.range_up_to(positions[cardinality(positions)], backwards);
     end if;
     first := lower(full_range - rest);
@@ -169,7 +169,7 @@ $$;
 
 -- Truncates sorted positions to a prefix that spans few enough partitions for one statement to lock. A partition has at
 -- least 2^23 positions.
-create function leat_core.in_few_partitions(positions bigint[]) returns bigint[]
+create function leat_core.lockable_prefix(positions bigint[]) returns bigint[]
 language sql immutable as $$
     select positions[1:coalesce((
         select min(p.n) - 1 from unnest(positions) with ordinality p (position, n) group by p.position >> 23 order by 1 offset 8 limit 1), cardinality(positions))]

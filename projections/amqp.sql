@@ -145,7 +145,7 @@ end
 $$;
 
 -- Dead-letters new messages that a queue has refused under reject-publish-dlx. first is the lowest new id.
-create function leat_core.bounce(queue leat.channels, now_ timestamptz, first bigint, refused int8multirange) returns void
+create function leat_core.dead_letter_refused(queue leat.channels, now_ timestamptz, first bigint, refused int8multirange) returns void
 language plpgsql as $$
 begin
     perform leat_core.dead_letter_runs(queue, now_, 'leat', 'queue_full', null, leat_core.split_runs(array(

@@ -78,7 +78,7 @@ begin
         ) r
         union all
         select r.*
-        from leat_core.mixed_fronts(channel.id) f
+        from leat_core.first_mixed_runs(channel.id) f
         cross join ranges g
         cross join lateral (
             select r.ctid, r.first_id, r.ids[cardinality(r.ids)]

@@ -224,7 +224,7 @@ begin
         insert into leat.stream_heads (channel_id, next_offset, bytes) values (channel, 0, 0);
     elsif kind = 'channel.deleted' then
         delete from leat.points p where p.channel_id = channel;
-        perform leat_core.drop_state(channel);
+        perform leat_core.drop_channel_state(channel);
     elsif kind in ('link.declared', 'link.altered', 'link.deleted') then
         perform leat_core.mark_linked(channel);
     end if;

@@ -27,7 +27,7 @@ $$;
 
 -- Formats a catalog row (own) for a verification report: its table, key columns and name, plus the columns that differ
 -- from the other row.
-create function leat_core.shown_row(subject text, keys text[], own jsonb, other jsonb) returns jsonb
+create function leat_core.format_catalog_row(subject text, keys text[], own jsonb, other jsonb) returns jsonb
 language sql stable set search_path = '' as $$
     select jsonb_object_agg(p.key, p.value) || jsonb_build_object('table', subject)
     from jsonb_each(own) p
@@ -39,7 +39,7 @@ create function leat_core.verify_catalog() returns table (message_id bigint, cha
 language sql stable set search_path = '' as $$
     select 0::bigint,
         coalesce((coalesce(d.log, d.view) ->> case t.name when 'channels' then 'id' when 'links' then 'source_id' else 'channel_id' end)::integer, 0),
-        leat_core.shown_row(t.name, t.keys, d.log, d.view), leat_core.shown_row(t.name, t.keys, d.view, d.log)
+        leat_core.format_catalog_row(t.name, t.keys, d.log, d.view), leat_core.format_catalog_row(t.name, t.keys, d.view, d.log)
     from leat_core.catalog_tables() t
     cross join lateral leat_core.catalog_differences(t.name) d
     where leat_core.catalog_known()

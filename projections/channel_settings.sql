@@ -1,5 +1,5 @@
 -- Lists the settings of a channel's policy. Each is a column of leat.channels and a key in the data of channel events.
--- The scope column says which kinds of channel have the setting (see leat_core.no_setting).
+-- The scope column says which kinds of channel have the setting (see leat_core.why_inapplicable).
 --
 -- Never change a default once it is released: events that omit a setting are read as having its default.
 create function leat_core.channel_settings() returns table (name text, scope text, "default" jsonb)

@@ -110,7 +110,7 @@ begin
     end if;
 
     if from_ids is null or channel.key_concurrency > 0 or channel.priority_ageing > interval '0' then
-        dead_entries_before := leat_core.claim_waste();
+        dead_entries_before := leat_core.claim_dead_entries();
         floor := leat_core.floor_of(queue);
         from_ids := floor.ids;
     end if;
@@ -120,13 +120,13 @@ begin
     if channel.mode = 'fifo' then
         picks := leat_core.pick_fifo(queue, now_, wants, routing_keys, coalesce(from_ids[1], 0), grain);
     elsif channel.key_concurrency > 0 then
-        picks := leat_core.pick_in_turn(channel, now_, wants, routing_keys, from_ids, floor.delivery, grain);
+        picks := leat_core.pick_round_robin(channel, now_, wants, routing_keys, from_ids, floor.delivery, grain);
         last := (select r.routing_key from leat.queue_runs r where r.ctid = picks[cardinality(picks)].tid);
     else
         picks := leat_core.pick_standard(channel, now_, wants, routing_keys, from_ids, grain);
     end if;
     if dead_entries_before is not null then
-        if leat_core.claim_waste() - dead_entries_before + coalesce(floor.returns, 0) > 200 then
+        if leat_core.claim_dead_entries() - dead_entries_before + coalesce(floor.returns, 0) > 200 then
             perform leat_core.raise_floor(channel);
         end if;
     end if;

@@ -80,7 +80,7 @@ language sql as $$
     select pg_stat_get_xact_tuples_returned(index) - pg_stat_get_xact_tuples_fetched(index)
 $$;
 
-create function leat_core.claim_waste() returns bigint
+create function leat_core.claim_dead_entries() returns bigint
 language sql as $$
     select leat_core.dead_entries('leat.runs_ready') + leat_core.dead_entries('leat.runs_key') + leat_core.dead_entries('leat.runs_leased')
         + leat_core.dead_entries('leat.runs_returned') + leat_core.dead_entries('leat.lanes_ready') + leat_core.dead_entries('leat.lanes_returned')

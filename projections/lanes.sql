@@ -190,7 +190,7 @@ $$;
 
 -- Deletes the messages, circuits, dedup ids and offsets of a channel that is being deleted. The
 -- log keeps the events of the channel.
-create function leat_core.drop_state(channel integer) returns void
+create function leat_core.drop_channel_state(channel integer) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
     runs tid[];

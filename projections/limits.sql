@@ -128,7 +128,7 @@ begin
             select origins[msg_indexes[i]] from unnest(array_positions(channels, queue.id)) i where dead[i] is not true));
         if queue.overflow = 'reject' then
             continue when (bounced ? queue.id::text) is not true;
-            perform leat_core.bounce(queue, now_, (select min(i) from unnest(ids) i), (
+            perform leat_core.dead_letter_refused(queue, now_, (select min(i) from unnest(ids) i), (
                 select coalesce(range_agg(int8range(ids[i], ids[i], '[]')), '{}')
                 from unnest(array_positions(channels, queue.id)) i
                 where bounced -> queue.id::text @> to_jsonb(msg_indexes[i])));

@@ -44,7 +44,7 @@ end
 $$;
 
 -- Returns the first waiting mixed run of each priority, for the ready runs (delayed = 0) and the delayed ones.
-create function leat_core.mixed_fronts(queue integer) returns table (delayed integer, rank integer, first_id bigint)
+create function leat_core.first_mixed_runs(queue integer) returns table (delayed integer, rank integer, first_id bigint)
 language sql stable as $$
     with recursive fronts (delayed, rank, first_id) as (
         values (0, -32768, null::bigint), (1, -32768, null)
@@ -122,7 +122,7 @@ begin
         if not found then
             return '{[0,)}';
         end if;
-        ids := leat_core.key_ids(queue, key, (select min(f.first_id) from leat_core.mixed_fronts(queue) f), most);
+        ids := leat_core.key_ids(queue, key, (select min(f.first_id) from leat_core.first_mixed_runs(queue) f), most);
         most := 4 * most;
     end loop;
     return (

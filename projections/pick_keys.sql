@@ -33,7 +33,7 @@ $$;
 --
 -- A claim locks the keys that it serves, and counts their messages in flight in a later statement. It skips keys that
 -- another claim holds. The arguments from_ids and leased are the lower bounds of the scans, from leat_core.floor_of.
-create function leat_core.pick_in_turn(
+create function leat_core.pick_round_robin(
     channel leat.channels, now_ timestamptz, wants integer[], routing_keys text[], from_ids bigint[], leased bigint, grain integer
 ) returns leat.pick[]
 language plpgsql as $$ -- runs under its callers' settings

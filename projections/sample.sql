@@ -186,7 +186,7 @@ begin
         select n.* from near n where not exists (select from lost)
         union all
         select i.id, r.state, r.rank, coalesce(r.routing_key, i.key), r.deliveries, r.delivery, r.due_at
-        from leat_core.runs_across(queue, low, high) r
+        from leat_core.runs_overlapping(queue, low, high) r
         cross join lateral unnest(r.ids, r.keys) i (id, key)
         where exists (select from lost) and i.id >= low and i.id < high
     ), compared as (
@@ -212,7 +212,7 @@ end
 $$;
 
 -- Returns the runs of a queue that may have ids in [low, high). It scans all of leat.queue_runs.
-create function leat_core.runs_across(queue integer, low bigint, high bigint) returns setof leat.queue_runs
+create function leat_core.runs_overlapping(queue integer, low bigint, high bigint) returns setof leat.queue_runs
 language sql stable set enable_seqscan = on as $$
     select r.* from leat.queue_runs r where r.channel_id = queue and r.first_id < high and r.ids[cardinality(r.ids)] >= low
 $$;

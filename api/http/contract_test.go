@@ -444,7 +444,7 @@ func TestPolicyFieldsMatchTheDatabase(t *testing.T) {
 			columns = append(columns, field.Column)
 		}
 		require.NoError(t, s.pool.QueryRow(t.Context(), `
-			select array_agg(s.name) from leat_core.channel_settings() s where leat_core.no_setting($1, $2, s.scope) is null`,
+			select array_agg(s.name) from leat_core.channel_settings() s where leat_core.why_inapplicable($1, $2, s.scope) is null`,
 			channel.Kind, channel.Mode).Scan(&stored))
 		require.ElementsMatch(t, columns, stored, of)
 		s.must(204, "DELETE", "/v1/channels/c", "")
