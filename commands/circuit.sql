@@ -19,7 +19,7 @@ begin
     if routing_key is null then
         raise exception 'routing_key must not be null: the empty text stands for messages without a key' using errcode = 'LE003', column = 'routing_key';
     elsif state = 'closed' then
-        -- Take the key's append (publish) lock before locking its lane. The lock order forbids waiting for an append
+        -- Take the key's append lock before locking its lane. The lock order forbids waiting for an append
         -- lock while holding a lane.
         perform leat_core.take_append_locks(array[leat_core.append_lock(channel.id, set_circuit.routing_key)], true);
     end if;

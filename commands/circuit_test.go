@@ -236,7 +236,7 @@ func TestG5Probe(t *testing.T) {
 	b.verify()
 }
 
-// G5: if an open circuit's probe (trial message) is discarded or purged, the next dead letter is tried. If none is
+// G5: if an open circuit's probe is discarded or purged, the next dead letter is tried. If none is
 // left, the circuit closes.
 func TestG5ProbeGone(t *testing.T) {
 	t.Parallel()
@@ -311,8 +311,8 @@ func TestG1G5DeadLettersInOtherHands(t *testing.T) {
 	b.verify()
 }
 
-// G1, G5: a dead letter that is recovered by ID and then leaves the queue unacked does not count as the circuit's probe
-// (trial message). A manually opened circuit stays open, also according to the log, and stops tracking the message.
+// G1, G5: a dead letter that is recovered by ID and then leaves the queue unacked does not count as the circuit's probe.
+// A manually opened circuit stays open, also according to the log, and stops tracking the message.
 func TestG1G5RecoveredAloneIsNoProbe(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 50*time.Millisecond, 1)
@@ -335,7 +335,7 @@ func TestG1G5RecoveredAloneIsNoProbe(t *testing.T) {
 }
 
 // G1, G5: if the message that opened a circuit is recovered by ID and then discarded, it does not count as the
-// circuit's probe (trial message).
+// circuit's probe.
 func TestG1G5CulpritDiscarded(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, time.Hour, 1)

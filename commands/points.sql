@@ -36,7 +36,7 @@ begin
 end
 $$;
 
--- Returns the generation (which each reset changes) that a point had when this transaction last called leat.read_point
+-- Returns the generation that a point had when this transaction last called leat.read_point
 -- for it, or null.
 create function leat_core.last_read_generation(p leat.points) returns bigint
 language plpgsql stable set search_path = '' as $$

@@ -9,7 +9,7 @@ import (
 	"leat/commands"
 )
 
-// G5: a circuit breaker never uses a non-retryable dead letter as its probe (trial delivery). Only a user can recover
+// G5: a circuit breaker never uses a non-retryable dead letter as its probe. Only a user can recover
 // it, and its key stays blocked while it is there.
 func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	t.Parallel()
@@ -39,11 +39,11 @@ func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: ids[:1]})
 	require.NoError(t, err)
 	b.verify()
-	decline() // fails the key's next message, which is now the circuit's probe (trial delivery)
+	decline() // fails the key's next message, which is now the circuit's probe
 	unprobed()
 	require.Equal(t, []string{"2 non_retryable", "3 circuit_open"}, b.causes())
 
-	// Once a user has closed the circuit and left the non-retryable dead letter behind, no later probe (trial delivery)
+	// Once a user has closed the circuit and left the non-retryable dead letter behind, no later probe
 	// recovers it, even a successful one.
 	b.shut("k", false)
 	b.publishTexts("f", "k", "4")

@@ -1,10 +1,10 @@
--- These functions find events through the key index (key_index.sql).
+-- These functions find events through the key index (key_index.sql, which defines terms, entries and spans).
 --
 -- They return log ranges as (first, last, positions). For an indexed range, positions lists the only events that can
 -- match. If it is null, the range is not indexed, and the caller must scan it. Either way the caller must recheck its
 -- conditions, because different keys may have the same hash.
 
--- Looks up terms (search key hashes) in [low, high). Returns log ranges that cover it, in any order: indexed ones with
+-- Looks up terms in [low, high). Returns log ranges that cover it, in any order: indexed ones with
 -- their candidate positions, and others for the caller to scan. This suits many terms with few events each.
 create function leat_core.index_ranges(terms integer[], low bigint, high bigint) returns table (first bigint, last bigint, positions bigint[])
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
@@ -21,7 +21,7 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
     from unnest(int8multirange(int8range(least(low, high), high)) - (select coalesce(range_agg(int8range(s.low, s.high)), '{}') from spans s)) r
 $$;
 
--- Returns the positions within a range at which events may have a routing key. A span (indexed log range) in which the
+-- Returns the positions within a range at which events may have a routing key. A span in which the
 -- key has at least "most" events counts as a whole, and so does what is not indexed.
 create function leat_core.key_candidates(routing_key text, within int8range, most integer) returns int8multirange
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
@@ -43,13 +43,13 @@ begin
 end
 $$;
 
--- Returns the terms (search keys) under which the index lists the copy and failure events of the given messages.
+-- Returns the terms under which the index lists the copy and failure events of the given messages.
 create function leat_core.message_terms(ids bigint[]) returns integer[]
 language sql immutable as $$
     select array(select distinct leat_core.message_term(i) from unnest(ids) i)
 $$;
 
--- Returns the index terms (search keys) that find the messages with a dedup id up to a position, and their copies.
+-- Returns the index terms that find the messages with a dedup id up to a position, and their copies.
 -- Copies need separate terms, because they do not store the dedup id.
 create function leat_core.dedup_terms(dedup_id text, upto bigint) returns integer[]
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
@@ -125,8 +125,8 @@ begin
 end
 $$;
 
--- Searches part of one span (indexed log range), from its start or, if backwards, its end. The parameter most limits
--- the entries read per term (search key hash). Returns how far it got, and the events up to there that may match one of
+-- Searches part of one span, from its start or, if backwards, its end. The parameter most limits
+-- the entries read per term. Returns how far it got, and the events up to there that may match one of
 -- the terms and one of the channels (null: any).
 create function leat_core.search_span(
     span leat.key_spans, terms integer[], channels integer[], within int8range, backwards boolean, most integer,
@@ -175,7 +175,7 @@ language sql immutable as $$
         select min(p.n) - 1 from unnest(positions) with ordinality p (position, n) group by p.position >> 23 order by 1 offset 8 limit 1), cardinality(positions))]
 $$;
 
--- Returns the span (indexed log range) that covers a position, or null.
+-- Returns the span that covers a position, or null.
 create function leat_core.key_span_at(place bigint) returns leat.key_spans
 language plpgsql stable as $$ -- no SET clause: inherits the caller's planner settings and search path
 declare
@@ -186,7 +186,7 @@ begin
 end
 $$;
 
--- Returns the first index entries of a term (search key hash) within part of a span (indexed log range), or the last
+-- Returns the first index entries of a term within part of a span, or the last
 -- ones if backwards. If the limit most is null, returns all.
 create function leat_core.term_entries(span leat.key_spans, term integer, within int8range, backwards boolean, most integer) returns bigint[]
 language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- inherits the search path and other planner settings

@@ -85,7 +85,7 @@ language sql set search_path = '' as $$
         where (h.cluster, h.database, h.timeline, h.branch) <> (i.cluster, i.database, i.timeline, leat_core.neon_branch()))
 $$;
 
--- Appends a log.restored event with data, and begins a new epoch (generation of offsets) of each stream. Returns the
+-- Appends a log.restored event with data, and begins a new epoch of each stream. Returns the
 -- event's data. recovered is the time to which the database went back, or null if unknown. SQL callers may have
 -- published since then, and their messages belong to the new epoch. With is_copy, the original may still be running, so
 -- the database gets a new copy ID and waits for a takeover.

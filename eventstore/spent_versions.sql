@@ -20,7 +20,7 @@ language sql set search_path = '' as $$
     ) p
 $$;
 
--- Returns the spent (never to be reused) per-key stream versions that the events after a position record.
+-- Returns the spent per-key stream versions that the events after a position record.
 create function leat_core.logged_spent(after bigint) returns setof leat.spent_versions
 language sql stable as $$
     select s.version, s.highest, e.channel_id, s.pseudonym collate "C"
@@ -28,7 +28,7 @@ language sql stable as $$
     cross join lateral jsonb_to_recordset(e.data -> 'spentVersions') s (version bigint, highest bigint, pseudonym text)
 $$;
 
--- Marks the per-key stream versions assigned after a position as spent (never to be reused), before a restore removes
+-- Marks the per-key stream versions assigned after a position as spent, before a restore removes
 -- their events. Each key's current version goes back to the one before its first removed message, even if that message
 -- is erased.
 create function leat_core.spend_undone(last bigint) returns void

@@ -8,7 +8,7 @@ declare
     middle bigint;
     probe  record;
 begin
-    -- Narrow the search to a few partitions, using the recorded time of each closed (finished) partition's first event.
+    -- Narrow the search to a few partitions, using the recorded time of each closed partition's first event.
     select least(high, greatest(low, max(c.first) filter (where c.began < moment - interval '1 minute'))),
         least(high, min(c.last) filter (where c.began >= moment and c.first >= low))
     into low, high

@@ -326,7 +326,7 @@ func readSpans(ctx context.Context, tx pgx.Tx, after Position) (spans, error) {
 	return pgx.CollectRows(rows, pgx.RowTo[Position])
 }
 
-// of returns the index of the span (group of partitions) that contains a position.
+// of returns the index of the span that contains a position.
 func (s spans) of(p Position) int {
 	i, _ := slices.BinarySearch(s, p)
 	return i

@@ -2,7 +2,7 @@
 -- until the transaction ends. So they query one subrange at a time, and release its locks by rolling back a
 -- subtransaction, as closed.sql does. They use the calling statement's snapshot, so the result is the same.
 
--- Splits the positions in (after, upto] into ranges, each covering one closed (finished) partition or up to eight
+-- Splits the positions in (after, upto] into ranges, each covering one closed partition or up to eight
 -- active ones. If kinds is given, it skips closed partitions without such events; those kinds must be covered by the
 -- index events_rare, or concern the log itself. If origin is given, it skips closed partitions that hold no copy of a
 -- message with that ID or a lower one.

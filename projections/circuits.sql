@@ -122,7 +122,7 @@ end
 $$;
 
 -- Updates the circuits after messages of FIFO keys have left their queue. An ack sets the failures of the key back to
--- 0, and an ack of the probe (trial message) lets the circuit close. If the probe leaves in another way, the sweeper
+-- 0, and an ack of the probe lets the circuit close. If the probe leaves in another way, the sweeper
 -- tries the next dead letter. The caller has locked the keys in leat.lanes. channels has one element for each key, or
 -- one element for all keys.
 create function leat_core.leave_circuits(now_ timestamptz, channels integer[], keys text[], ids int8multirange, acked boolean, actor text) returns void

@@ -14,7 +14,7 @@ $$;
 -- messages no longer in flight, and the heads array the lowest requeued id; null means none. The channels array has one
 -- element per key, or one for all keys.
 --
--- A lane with nothing in flight gets a new head: its next waiting message, or else its circuit's probe (trial message),
+-- A lane with nothing in flight gets a new head: its next waiting message, or else its circuit's probe,
 -- which a claim will recover. An empty lane is marked for the sweeper to delete. The caller has locked the lanes.
 -- Returns whether any of them is now ready for a claim.
 --

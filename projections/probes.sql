@@ -1,11 +1,11 @@
--- After its cool-down, a circuit is half-open and names one dead letter as its probe (trial message). That message
+-- After its cool-down, a circuit is half-open and names one dead letter as its probe, a trial delivery. That message
 -- stays a dead letter, and the key's lane stays ready, until a claim takes the lane. So users find and handle it like
 -- any other dead letter while the queue has no consumer. The probe gets one attempt (leat_core.fail_runs).
 --
 -- A non-retryable dead letter is never a probe, and later messages must not overtake it. So its circuit has no probe_at
 -- as long as it is dead.
 
--- Chooses a key's oldest dead letter as the probe (trial message) of its circuit, skipping non-retryable ones that
+-- Chooses a key's oldest dead letter as the probe of its circuit, skipping non-retryable ones that
 -- later messages have already been allowed to pass. If there is none, the circuit may close. Returns false if another
 -- transaction has locked the message. The caller has locked the key in leat.lanes, and frees it afterwards.
 create function leat_core.try_probe(circuit leat.circuits, now_ timestamptz) returns boolean
@@ -50,7 +50,7 @@ begin
 end
 $$;
 
--- Recovers the dead letter that a half-open circuit has chosen as its probe (trial message), and returns whether it
+-- Recovers the dead letter that a half-open circuit has chosen as its probe, and returns whether it
 -- did. The calling poll has locked the key in leat.lanes, and sets idle if no message that the circuit lets through is
 -- waiting. A probe that is neither waiting nor dead was purged or redriven, so the sweeper tries the next dead letter.
 create function leat_core.recover_probe(queue integer, key text, probe bigint, idle boolean, now_ timestamptz) returns boolean
@@ -78,7 +78,7 @@ begin
 end
 $$;
 
--- Starts the cool-down of open circuits that could not schedule a probe (trial delivery) because of one of these
+-- Starts the cool-down of open circuits that could not schedule a probe because of one of these
 -- messages, now that they are no longer dead letters. Purges and redrives do not lock the key in leat.lanes, so it is
 -- the circuit's row lock that keeps the resulting event in order with the key's other events.
 create function leat_core.resume_probes(queue integer, keys text[], ids int8multirange, now_ timestamptz, actor text) returns void

@@ -77,7 +77,7 @@ begin
 
     -- Repair leat.circuits from the log. A rebuild does not empty this table, so only manual edits can make it wrong. A
     -- recreated row loses its list of messages allowed through the circuit, so those are dead-lettered again, except
-    -- the probe (trial message) of a half-open circuit.
+    -- the probe of a half-open circuit.
     lock table leat.circuits in share row exclusive mode;
     delete from leat.circuits c
     where c.state <> 'closed'

@@ -28,7 +28,7 @@ type subscriber struct {
 	leaving atomic.Int32 // number of partition handovers in progress
 }
 
-// begun is a started subscription, with the epoch (stream generation) that its offsets belong to.
+// begun is a started subscription, with the epoch that its offsets belong to.
 type begun struct {
 	api.Subscription
 	epoch eventstore.Position

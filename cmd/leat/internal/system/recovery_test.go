@@ -137,7 +137,7 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 }
 
 // A restore from a disk snapshot is detected even though the database's identity is unchanged. Messages published
-// through SQL before a broker detects it belong to the stream's new epoch (generation of offsets).
+// through SQL before a broker detects it belong to the stream's new epoch.
 func TestRestoredFromSnapshot(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
