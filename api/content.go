@@ -23,16 +23,16 @@ func NewContent(payload []byte, contentType string, headers json.RawMessage) Con
 	return wire.NewContent(payload, contentType, headers)
 }
 
-// maxInBothFields is the largest payload that a response sends in both Payload and PayloadBase64. Larger ones are sent
+// maxDualEncodedBytes is the largest payload that a response sends in both Payload and PayloadBase64. Larger ones are sent
 // once, so that they still fit into a WebSocket frame.
-const maxInBothFields = 1 << 20
+const maxDualEncodedBytes = 1 << 20
 
 // ResponseContent encodes a message's payload and headers for a response. Unlike NewContent, it sets both payload
 // fields for JSON of up to 1 MiB with surrounding white space, such as a trailing newline: PayloadBase64 has the exact
 // bytes, and Payload the compacted value.
 func ResponseContent(payload []byte, contentType string, headers json.RawMessage) Content {
 	c := NewContent(payload, contentType, headers)
-	if c.Payload != nil || len(payload) > maxInBothFields || len(bytes.TrimSpace(payload)) == len(payload) || !IsJSON(contentType) {
+	if c.Payload != nil || len(payload) > maxDualEncodedBytes || len(bytes.TrimSpace(payload)) == len(payload) || !IsJSON(contentType) {
 		return c
 	}
 	var value bytes.Buffer

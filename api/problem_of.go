@@ -24,7 +24,7 @@ func ProblemOf(err error) (*Problem, time.Duration) {
 	if !ok {
 		return NewProblem(domain.Internal, "The broker failed; its log tells why."), 0
 	}
-	p := NewProblem(e.Code, sentence(e))
+	p := NewProblem(e.Code, errorSentence(e))
 	p.Uncertain = e.Uncertain
 	p.FirstPosition = e.First
 	p.Current = e.Current
@@ -51,9 +51,9 @@ func ProblemItemOf(e *domain.Error) ProblemItem {
 	return item
 }
 
-// sentence returns the message of an error as a whole sentence. Most messages about a field
+// errorSentence returns the message of an error as a whole sentence. Most messages about a field
 // begin with a small letter, and need the name of the field as their subject.
-func sentence(e *domain.Error) string {
+func errorSentence(e *domain.Error) string {
 	text := e.Message
 	if first, _ := utf8.DecodeRuneInString(text); e.Field != "" && unicode.IsLower(first) {
 		text = e.Field + " " + text

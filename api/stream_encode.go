@@ -44,7 +44,7 @@ func appendWithLease(b []byte, lease domain.Lease, message []byte) []byte {
 // line breaks is written in base64. Without a group, the lease is zero.
 func AppendStreamLine(b []byte, m *domain.StreamMessage, lease domain.Lease) []byte {
 	encoded := m.Encoded(EncodeStreamMessage)
-	if !oneLine(encoded) {
+	if !isSingleLine(encoded) {
 		wire := StreamMessageOf(m)
 		wire.Payload, wire.PayloadBase64 = nil, &m.Payload
 		encoded = mustAppend(nil, &wire)
@@ -55,7 +55,7 @@ func AppendStreamLine(b []byte, m *domain.StreamMessage, lease domain.Lease) []b
 	return append(b, encoded...)
 }
 
-// oneLine reports whether a JSON text has no line breaks.
-func oneLine(value []byte) bool {
+// isSingleLine reports whether a JSON text has no line breaks.
+func isSingleLine(value []byte) bool {
 	return bytes.IndexByte(value, '\n') < 0 && bytes.IndexByte(value, '\r') < 0
 }

@@ -80,11 +80,11 @@ from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5,
 
 // deadCommand says what to do with the selected dead letters.
 type deadCommand struct {
-	kind eventstore.Kind               // MessageRecovered, MessageRedriven or MessagePurged
-	ttl  pgtype.Interval               // TTL of the recovered or redriven messages
-	to   string                        // the channel that gets redriven messages
-	page int                           // messages in one transaction
-	done func(...eventstore.ChannelID) // called with the queue after each commit that changed something; may be nil
+	kind        eventstore.Kind               // MessageRecovered, MessageRedriven or MessagePurged
+	ttl         pgtype.Interval               // TTL of the recovered or redriven messages
+	to          string                        // the channel that gets redriven messages
+	page        int                           // messages in one transaction
+	afterCommit func(...eventstore.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
 
 // runOnDeadLetters runs a command on the selected dead letters.
@@ -93,7 +93,7 @@ func (b Broker) runOnDeadLetters(ctx context.Context, req DeadLetters, cmd deadC
 	if err != nil {
 		return DeadLettersResult{}, err
 	}
-	work := deadLetterJob{deadCommand: cmd, b: b, ch: ch, actor: req.Actor, progress: req.Progress}
+	work := deadLetterJob{deadCommand: cmd, broker: b, ch: ch, actor: req.Actor, progress: req.Progress}
 	result, err := work.run(ctx, req)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
@@ -108,7 +108,7 @@ func (b Broker) runOnDeadLetters(ctx context.Context, req DeadLetters, cmd deadC
 // deadLetterJob is the state of a running dead-letter command.
 type deadLetterJob struct {
 	deadCommand
-	b        Broker
+	broker   Broker
 	ch       core.Channel
 	actor    string
 	progress func(DeadLettersResult)
@@ -119,9 +119,9 @@ func (w *deadLetterJob) run(ctx context.Context, req DeadLetters) (DeadLettersRe
 	w.result = DeadLettersResult{}
 	var err error
 	if req.IDs != nil {
-		err = w.ids(ctx, req.IDs)
+		err = w.processIDs(ctx, req.IDs)
 	} else {
-		err = w.pages(ctx, req.Filter)
+		err = w.processPages(ctx, req.Filter)
 	}
 	return w.result, err
 }
@@ -140,7 +140,7 @@ func (w *deadLetterJob) awaitRetry(ctx context.Context, since time.Time, pause *
 	select {
 	case <-timer.C:
 		return true, nil
-	case <-w.b.env.Stopping:
+	case <-w.broker.env.Stopping:
 		return false, core.ShuttingDown()
 	case <-ctx.Done():
 		return false, ctx.Err()
@@ -150,7 +150,7 @@ func (w *deadLetterJob) awaitRetry(ctx context.Context, since time.Time, pause *
 // checkRunning returns an error if the command has to stop before its next transaction.
 func (w *deadLetterJob) checkRunning(ctx context.Context) error {
 	select {
-	case <-w.b.env.Stopping:
+	case <-w.broker.env.Stopping:
 		return core.ShuttingDown()
 	default:
 		return ctx.Err()
@@ -160,16 +160,16 @@ func (w *deadLetterJob) checkRunning(ctx context.Context) error {
 const deadStartSQL = `-- commands.deadStart
 select clock_timestamp()`
 
-// pages runs the command on all selected dead letters, page by page. It starts again while
+// processPages runs the command on all selected dead letters, page by page. It starts again while
 // other transactions hold some of them.
-func (w *deadLetterJob) pages(ctx context.Context, f *DeadLettersFilter) error {
+func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter) error {
 	var start time.Time
-	if err := stmt.QueryRow(ctx, w.b.env.DB, deadStartSQL, nil, &start); err != nil {
+	if err := stmt.QueryRow(ctx, w.broker.env.DB, deadStartSQL, nil, &start); err != nil {
 		return err
 	}
 	filter := f.args(start)
 	for begin, pause := time.Now(), core.BusyBackoff.Min; ; {
-		busy, err := w.pass(ctx, filter)
+		busy, err := w.runPass(ctx, filter)
 		if err != nil {
 			return err
 		}
@@ -182,8 +182,8 @@ func (w *deadLetterJob) pages(ctx context.Context, f *DeadLettersFilter) error {
 	}
 }
 
-// pass makes one pass over the selected dead letters, page by page. busy counts those locked by other transactions.
-func (w *deadLetterJob) pass(ctx context.Context, filter []any) (busy int64, err error) {
+// runPass makes one pass over the selected dead letters, page by page. busy counts those locked by other transactions.
+func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, err error) {
 	w.result.CircuitOpen, w.result.Remaining = 0, 0
 	for after := int64(0); ; {
 		if err := w.checkRunning(ctx); err != nil {
@@ -191,7 +191,7 @@ func (w *deadLetterJob) pass(ctx context.Context, filter []any) (busy int64, err
 		}
 		var done, open, others, remaining, next int64
 		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.kind), w.ttl, w.actor, w.page, w.to})
-		if err := stmt.QueryRow(ctx, w.b.env.DB, settleDeadSQL, args, &done, &open, &others, &remaining, &next, &w.result.Position); err != nil {
+		if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadSQL, args, &done, &open, &others, &remaining, &next, &w.result.Position); err != nil {
 			return 0, err
 		}
 		w.result.Done += done
@@ -207,8 +207,8 @@ func (w *deadLetterJob) pass(ctx context.Context, filter []any) (busy int64, err
 }
 
 func (w *deadLetterJob) report(n int64) {
-	if n > 0 && w.done != nil {
-		w.done(w.ch.ID)
+	if n > 0 && w.afterCommit != nil {
+		w.afterCommit(w.ch.ID)
 	}
 	if w.progress != nil {
 		w.progress(w.result)
@@ -218,14 +218,14 @@ func (w *deadLetterJob) report(n int64) {
 // Per-message statuses returned by leat_core.settle_dead_ids.
 const (
 	deadDone int16 = iota
-	deadNot
+	deadWrongState
 	deadUnknown
 	deadBusy
 	deadUnroutable
 )
 
-// ids runs the command on selected ids, once for each id.
-func (w *deadLetterJob) ids(ctx context.Context, named []eventstore.MessageID) error {
+// processIDs runs the command on selected ids, once for each id.
+func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.MessageID) error {
 	left := make([]int64, 0, len(named))
 	seen := make(map[eventstore.MessageID]bool, len(named))
 	for _, id := range named {
@@ -261,7 +261,7 @@ func (w *deadLetterJob) ids(ctx context.Context, named []eventstore.MessageID) e
 func (w *deadLetterJob) try(ctx context.Context, ids []int64) (busy []int64, err error) {
 	var statuses []int16
 	args := []any{w.ch.ID, ids, string(w.kind), w.ttl, w.actor, w.to}
-	if err := stmt.QueryRow(ctx, w.b.env.DB, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
+	if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
 		return nil, err
 	}
 	before := w.result.Done
@@ -269,7 +269,7 @@ func (w *deadLetterJob) try(ctx context.Context, ids []int64) (busy []int64, err
 		switch s {
 		case deadDone:
 			w.result.Done++
-		case deadNot:
+		case deadWrongState:
 			w.fail(ids[i], eventstore.MessageNotDead, "The message is not among the dead letters.")
 		case deadUnknown:
 			w.fail(ids[i], eventstore.MessageNotFound, "There is no such message in this queue.")

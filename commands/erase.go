@@ -92,9 +92,9 @@ const (
 	eraseTimeout = 15 * time.Minute // how long an erasure transaction retries while blocked by locks
 
 	// Target time for which one erasure transaction (page) blocks publishers. The page size adapts to meet it.
-	eraseLockTarget = 250 * time.Millisecond
-	firstErasePage  = 100
-	minErasePage    = 50 // with fewer messages, the fixed cost of a transaction dominates
+	eraseLockTarget      = 250 * time.Millisecond
+	initialErasePageSize = 100
+	minErasePage         = 50 // with fewer messages, the fixed cost of a transaction dominates
 )
 
 // Erase permanently removes the contents of messages: their payloads, headers, routing keys, and any other data from
@@ -116,16 +116,16 @@ func (b Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 	}
 	j := newEraseJob(b.env, &req)
 	if err := j.begin(ctx); err != nil {
-		return j.done, err
+		return j.result, err
 	}
-	for searched := j.done.Next - 1; ; {
+	for searched := j.result.Next - 1; ; {
 		if searched, err = j.step(ctx, searched); err != nil {
-			return j.done, err
+			return j.result, err
 		}
-		if err := j.report(ctx); j.done.Finished() {
-			return j.done, nil
+		if err := j.report(ctx); j.result.Finished() {
+			return j.result, nil
 		} else if err != nil {
-			return j.done, err
+			return j.result, err
 		}
 	}
 }
@@ -133,7 +133,7 @@ func (b Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 // report calls the Progress callback. It returns an error if the broker is shutting down.
 func (j *eraseJob) report(ctx context.Context) error {
 	if j.Progress != nil {
-		j.Progress(j.done)
+		j.Progress(j.result)
 	}
 	return j.env.Pause(ctx, 0)
 }
@@ -146,21 +146,21 @@ type eraseJob struct {
 	env       *core.Env
 	selection erasure.Selection
 	scope     []eventstore.ChannelID // the channel IDs for EraseRequest.Channel; nil: all channels
-	done      Erasure
+	result    Erasure
 
-	origins  []eventstore.MessageID // messages found but not yet erased; they may no longer be in the log
-	pageSize int
-	counted  map[eventstore.MessageID]bool // messages that a dry run has already counted
-	queued   int64                         // the id in leat.archive_erasures; 0: there is none
-	effects  effectList
-	archived archivedMessages
-	residues []erasure.Residue // with channel IDs in place of names
+	origins          []eventstore.MessageID // messages found but not yet erased; they may no longer be in the log
+	pageSize         int
+	counted          map[eventstore.MessageID]bool // messages that a dry run has already counted
+	archiveRequestID int64                         // the id in leat.archive_erasures; 0: there is none
+	effects          effectList
+	archived         archivedMessages
+	residues         []erasure.Residue // with channel IDs in place of names
 	eraseFindings
 }
 
 func newEraseJob(env *core.Env, req *EraseRequest) *eraseJob {
 	return &eraseJob{
-		EraseRequest: req, env: env, done: Erasure{Next: max(req.From, 1)}, pageSize: firstErasePage, counted: map[eventstore.MessageID]bool{},
+		EraseRequest: req, env: env, result: Erasure{Next: max(req.From, 1)}, pageSize: initialErasePageSize, counted: map[eventstore.MessageID]bool{},
 		selection: erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
 	}
 }
@@ -169,7 +169,7 @@ const eraseScopeSQL = `-- commands.eraseScope
 select array_agg(c.id) from leat.channels c where c.name = $1`
 
 func (j *eraseJob) begin(ctx context.Context) error {
-	err := stmt.Run(ctx, j.env.Pool, stmt.OneRow(lastEventSQL, nil, &j.done.End), stmt.OneRow(eraseScopeSQL, []any{j.Channel}, &j.scope))
+	err := stmt.Run(ctx, j.env.Pool, stmt.OneRow(lastEventSQL, nil, &j.result.End), stmt.OneRow(eraseScopeSQL, []any{j.Channel}, &j.scope))
 	if err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (j *eraseJob) begin(ctx context.Context) error {
 		return err
 	}
 	if j.IDs == nil { // wait for open transactions, or the search could miss messages that commit late
-		if _, err := eventstore.New(j.env.Pool).Settle(ctx, j.done.End, time.Time{}, eventstore.SettlePatience); err != nil {
+		if _, err := eventstore.New(j.env.Pool).Settle(ctx, j.result.End, time.Time{}, eventstore.SettlePatience); err != nil {
 			return err
 		}
 	}
@@ -200,7 +200,7 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 	if j.selection.Headers != nil {
 		headers = pgtype.Text{String: jsonOf(j.selection.Headers), Valid: true}
 	}
-	args := []any{j.IDs, pgtype.Text{String: j.Channel, Valid: j.Channel != ""}, j.RoutingKey, headers, after, j.done.End, eraseBatch - len(j.origins)}
+	args := []any{j.IDs, pgtype.Text{String: j.Channel, Valid: j.Channel != ""}, j.RoutingKey, headers, after, j.result.End, eraseBatch - len(j.origins)}
 	if err := stmt.QueryRow(ctx, j.env.Pool, findErasableSQL, args, &searched, &origins); err != nil {
 		return after, err
 	}
@@ -208,7 +208,7 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 	if err := j.addArchived(ctx); err != nil {
 		return after, err
 	}
-	last := searched >= j.done.End
+	last := searched >= j.result.End
 	if !last && len(j.origins) > 0 && len(j.origins) < eraseBatch/2 {
 		return searched, nil
 	}
@@ -218,16 +218,16 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 		}
 	}
 	if last && !j.DryRun {
-		if j.done.Remains, err = j.finish(ctx); err != nil {
+		if j.result.Remains, err = j.finish(ctx); err != nil {
 			return after, err
 		}
 	}
 	if last {
-		if j.done.Effects, err = j.listEffects(ctx); err != nil {
+		if j.result.Effects, err = j.listEffects(ctx); err != nil {
 			return after, err
 		}
 	}
-	j.origins, j.done.Next = nil, searched+1
+	j.origins, j.result.Next = nil, searched+1
 	return searched, nil
 }
 
@@ -244,7 +244,7 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 	}
 	if j.countLost(s); j.DryRun {
 		maps.Copy(j.counted, erased)
-		j.done.Messages = int64(len(j.counted))
+		j.result.Messages = int64(len(j.counted))
 		return nil
 	}
 	if err := j.queueForArchive(ctx, s.origins); err != nil {
@@ -272,13 +272,13 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 		p := newErasurePage(s, n, time.Since(begin))
 		err := eventstore.FromPg(pgx.BeginFunc(ctx, j.env.Pool, func(tx pgx.Tx) error { return p.erase(ctx, tx) }))
 		switch {
-		case err == nil && p.held.IsZero(): // this attempt only purged the messages from queues; the next erases them
-			j.done.Purged += p.purged
+		case err == nil && p.blockingSince.IsZero(): // this attempt only purged the messages from queues; the next erases them
+			j.result.Purged += p.purged
 			continue
 		case err == nil:
-			j.pageSize = nextPageSize(j.pageSize, n, time.Since(p.held))
-			j.done.Messages += p.erased
-			j.note(p)
+			j.pageSize = nextPageSize(j.pageSize, n, time.Since(p.blockingSince))
+			j.result.Messages += p.erased
+			j.addPage(p)
 			return j.report(ctx)
 		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > eraseTimeout:
 			return err

@@ -18,14 +18,14 @@ type ArchivedMessage struct {
 
 // archivedMessages tracks a job's progress through EraseRequest.Archived.
 type archivedMessages struct {
-	left    []eventstore.MessageID          // messages not yet added to a batch
-	unseen  map[eventstore.MessageID]bool   // messages to erase that have not been counted as missing from the log
-	effects map[eventstore.MessageID]string // the channel of each message that the selected ones caused
+	remaining []eventstore.MessageID          // messages not yet added to a batch
+	unseen    map[eventstore.MessageID]bool   // messages to erase that have not been counted as missing from the log
+	effects   map[eventstore.MessageID]string // the channel of each message that the selected ones caused
 }
 
 func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
 	found := j.Archived
-	if found == nil && j.FindArchived != nil && j.From <= j.done.End && (j.Channel == "" || j.scope != nil) {
+	if found == nil && j.FindArchived != nil && j.From <= j.result.End && (j.Channel == "" || j.scope != nil) {
 		if found, j.effects.truncated, err = j.FindArchived(ctx); err != nil {
 			return err
 		}
@@ -37,7 +37,7 @@ func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
 			a.effects[m.MessageID] = m.Channel
 		}
 		if !m.Effect || j.WithEffects {
-			a.left, a.unseen[m.MessageID] = append(a.left, m.MessageID), true
+			a.remaining, a.unseen[m.MessageID] = append(a.remaining, m.MessageID), true
 		}
 	}
 	return nil
@@ -64,7 +64,7 @@ func (j *eraseJob) resolveResidues(ctx context.Context) error {
 
 // addArchived adds the archived messages to the current batch, and erases each batch as it fills.
 func (j *eraseJob) addArchived(ctx context.Context) error {
-	for ids := range slices.Chunk(j.archived.left, eraseBatch) {
+	for ids := range slices.Chunk(j.archived.remaining, eraseBatch) {
 		if len(j.origins) >= eraseBatch {
 			if err := j.eraseFound(ctx, false); err != nil {
 				return err
@@ -72,12 +72,12 @@ func (j *eraseJob) addArchived(ctx context.Context) error {
 			j.origins = nil
 		}
 		var origins []eventstore.MessageID
-		if err := stmt.QueryRow(ctx, j.env.Pool, findErasableSQL, []any{ids, nil, nil, nil, 0, j.done.End, nil}, nil, &origins); err != nil {
+		if err := stmt.QueryRow(ctx, j.env.Pool, findErasableSQL, []any{ids, nil, nil, nil, 0, j.result.End, nil}, nil, &origins); err != nil {
 			return err
 		}
 		j.origins = union(j.origins, origins)
 	}
-	j.archived.left = nil
+	j.archived.remaining = nil
 	return nil
 }
 
@@ -86,7 +86,7 @@ func (j *eraseJob) countLost(s *eraseSurvey) {
 	_, _, dropped := s.messages()
 	for _, id := range dropped {
 		if j.archived.unseen[id] {
-			j.done.Archived++
+			j.result.Archived++
 			delete(j.archived.unseen, id)
 		}
 	}
@@ -117,15 +117,15 @@ select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
 func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.MessageID) error {
 	// A request that starts beyond the log's end matches nothing, so do not queue it: the archiver would search from
 	// the beginning.
-	if j.LogOnly || j.From > j.done.End {
+	if j.LogOnly || j.From > j.result.End {
 		return nil
 	}
 	selection := map[string]any{"MessageIDs": j.IDs, "Channel": j.Channel, "RoutingKey": j.RoutingKey, "WithEffects": j.WithEffects}
 	if len(j.Headers) > 0 {
 		selection["Headers"] = j.Headers
 	}
-	args := []any{jsonOf(selection), j.done.End, j.Actor, j.selection.Conceal(j.Reason), eraseTimeout, j.queued, batch}
-	return stmt.QueryRow(ctx, j.env.Pool, queueErasureSQL, args, &j.queued)
+	args := []any{jsonOf(selection), j.result.End, j.Actor, j.selection.Conceal(j.Reason), eraseTimeout, j.archiveRequestID, batch}
+	return stmt.QueryRow(ctx, j.env.Pool, queueErasureSQL, args, &j.archiveRequestID)
 }
 
 // releaseErasureSQL makes the queued erasure $1 due now, so that the archiver can start it. It does the same for
@@ -141,13 +141,13 @@ select coalesce((select a.location from leat.archiver a), '')`
 // the data.
 func (j *eraseJob) handToArchive(ctx context.Context, places []Remnant) ([]Remnant, error) {
 	var location string
-	if j.queued == 0 {
+	if j.archiveRequestID == 0 {
 		return places, nil
 	}
 	if err := j.queueForArchive(ctx, nil); err != nil {
 		return places, err
 	}
-	if err := stmt.QueryRow(ctx, j.env.Pool, releaseErasureSQL, []any{j.queued}, &location); err != nil || location == "" {
+	if err := stmt.QueryRow(ctx, j.env.Pool, releaseErasureSQL, []any{j.archiveRequestID}, &location); err != nil || location == "" {
 		return places, err
 	}
 	places = slices.DeleteFunc(places, func(r Remnant) bool { return r.Kind == "archive" })

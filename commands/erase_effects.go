@@ -45,7 +45,7 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		j.effects.channels = map[eventstore.MessageID]eventstore.ChannelID{}
 	}
 	selected := maps.Clone(s.intact)
-	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // a causal chain may pass through archived messages and back into the log
+	if !j.WithEffects && s.isLastBatch && len(j.archived.effects) > 0 { // a causal chain may pass through archived messages and back into the log
 		if err := s.searchAdded(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
 			return nil, err
 		}

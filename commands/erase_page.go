@@ -30,7 +30,7 @@ type erasurePage struct {
 	expectedEdits []eventstore.Position // events that this erasure transaction will probably edit
 	redaction     *eventstore.Redaction
 
-	held           time.Time // when the transaction began to block publishers; zero if it only purged queues
+	blockingSince  time.Time // when the transaction began to block publishers; zero if it only purged queues
 	plan           erasure.Plan
 	unsalted       bool // an older release sealed these messages into the log with unsalted hashes
 	erased, purged int64
@@ -39,7 +39,7 @@ type erasurePage struct {
 // newErasurePage prepares a transaction that erases the next n messages of a batch. Its lock timeout grows with the
 // time already spent on failed attempts (tried).
 func newErasurePage(s *eraseSurvey, n int, tried time.Duration) *erasurePage {
-	p := &erasurePage{eraseReader: s.job.newReader(nil, s.last && n == len(s.origins)), survey: s, maxWait: min(eraseLockTarget+tried/20, 3*eraseLockTarget)}
+	p := &erasurePage{eraseReader: s.job.newReader(nil, s.isLastBatch && n == len(s.origins)), survey: s, maxWait: min(eraseLockTarget+tried/20, 3*eraseLockTarget)}
 	p.subject.Add(s.origins[:n]...)
 	for i := range s.producerEvents {
 		p.subject.Blame(&s.producerEvents[i])
@@ -156,7 +156,7 @@ func (p *erasurePage) load(ctx context.Context) error {
 	if err := read(p.survey.relatedEvents, isDelivery); err != nil {
 		return err
 	}
-	if err := p.catchUp(ctx, p.survey.settled); err != nil {
+	if err := p.catchUp(ctx, p.survey.searchedTo); err != nil {
 		return err
 	}
 	relatives, err := p.relatives(ctx) // the erasure lock prevents new stream forks from here on
@@ -183,7 +183,7 @@ func (p *erasurePage) eraseHeld(ctx context.Context, keys []erasedKey, settled e
 	}
 	produced, _ := keyColumns(p.subject.Producers())
 	known := len(p.subject.Messages())
-	p.held = time.Now()
+	p.blockingSince = time.Now()
 	err := p.run(ctx, stmt.NoRow(limitWaitsSQL, p.maxWait.Milliseconds()),
 		stmt.NoRow(holdForErasureSQL, p.subject.HasSchedules(), p.subject.Origins(), keyed, produced))
 	if err != nil {
@@ -236,7 +236,7 @@ func (p *erasurePage) keys(ctx context.Context) ([]erasedKey, error) {
 		all = append(all, erasedKey{Key: k, Selected: p.selection.SelectsKey(k) || p.job.residues != nil, Erased: p.survey.perKey[k]})
 	}
 	var k erasure.Key
-	rows, _ := p.tx.Query(ctx, keysInHistorySQL, jsonOf(all), p.streamed())
+	rows, _ := p.tx.Query(ctx, keysInHistorySQL, jsonOf(all), p.streamMessagesJSON())
 	_, err := pgx.ForEachRow(rows, []any{&k.Channel, &k.Name}, func() error {
 		needed[k] = true
 		return nil
@@ -247,8 +247,8 @@ func (p *erasurePage) keys(ctx context.Context) ([]erasedKey, error) {
 	return all, err
 }
 
-// streamed returns, as JSON, the messages being erased that belong to streams.
-func (p *erasurePage) streamed() string {
+// streamMessagesJSON returns, as JSON, the messages being erased that belong to streams.
+func (p *erasurePage) streamMessagesJSON() string {
 	return jsonOf(append([]*erasure.Message{}, slices.DeleteFunc(p.subject.Messages(), func(m *erasure.Message) bool { return m.Offset < 0 })...))
 }
 
@@ -268,7 +268,7 @@ func (p *erasurePage) forgetKeys(ctx context.Context, keys []erasedKey) error {
 		}
 	}
 	channels, names := keyColumns(unsealed)
-	rows, _ := p.tx.Query(ctx, forgetKeysSQL, channels, names, jsonOf(keys), p.streamed(), p.job.Actor)
+	rows, _ := p.tx.Query(ctx, forgetKeysSQL, channels, names, jsonOf(keys), p.streamMessagesJSON(), p.job.Actor)
 	held, err := pgx.CollectRows(rows, pgx.RowToStructByPos[erasure.Key])
 	for _, k := range held {
 		p.subject.Hold(k)
@@ -317,7 +317,7 @@ select leat_core.follow_edits($1, $2, nullif($3::text::jsonb, 'null'))`
 // edit changes the log, and then the read models.
 func (p *erasurePage) edit(ctx context.Context) error {
 	origins := p.subject.Origins()
-	if err := p.redaction.Add(ctx, p.edited()); err != nil {
+	if err := p.redaction.Add(ctx, p.editedPositions()); err != nil {
 		return err
 	}
 	p.unsalted = slices.ContainsFunc(origins, func(id eventstore.MessageID) bool { return p.redaction.Limited(eventstore.Position(id)) })
@@ -333,8 +333,8 @@ func (p *erasurePage) edit(ctx context.Context) error {
 	return p.redaction.Finish(ctx, actor)
 }
 
-// edited returns the sorted positions of the events that this erasure transaction changes.
-func (p *erasurePage) edited() (positions []eventstore.Position) {
+// editedPositions returns the sorted positions of the events that this erasure transaction changes.
+func (p *erasurePage) editedPositions() (positions []eventstore.Position) {
 	for _, id := range p.subject.Origins() {
 		positions = append(positions, eventstore.Position(id))
 	}

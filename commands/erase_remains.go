@@ -21,11 +21,11 @@ type eraseFindings struct {
 	edited    []eventstore.Position
 }
 
-func (f *eraseFindings) note(p *erasurePage) {
+func (f *eraseFindings) addPage(p *erasurePage) {
 	_, channels, _ := p.messages()
 	f.sealed, f.schedules = union(f.sealed, p.plan.Sealed), union(f.schedules, p.plan.Live)
 	f.channels, f.unsalted = union(f.channels, channels), f.unsalted || p.unsalted
-	f.edited = append(f.edited, p.edited()...)
+	f.edited = append(f.edited, p.editedPositions()...)
 	if p.job.residues != nil { // a key may have been in a read model alone, whose range begins at 0
 		f.edited = append(f.edited, 0)
 	}

@@ -17,9 +17,9 @@ import (
 // outside any transaction. Each erasurePage then rereads these events, and searches only newer ones.
 type eraseSurvey struct {
 	eraseReader
-	settled eventstore.Position // the search has covered all events up to this position
-	windows []logWindow
-	last    bool // this is the last batch
+	searchedTo  eventstore.Position // the search has covered all events up to this position
+	windows     []logWindow
+	isLastBatch bool // this is the last batch
 
 	// Messages still to erase. Corrected or forked copies come before their originals, because a retry can find such a
 	// copy only through its original.
@@ -41,7 +41,7 @@ select upper(p) from unnest(leat_core.parts()) p`
 	settledSQL = `-- commands.settled
 select leat_core.settled_position()`
 
-	partsOfWindow = 16
+	partsPerWindow = 16
 )
 
 // logWindows splits the log into position ranges, each with few enough partitions for one statement to lock.
@@ -49,7 +49,7 @@ func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
 	rows, _ := db.Query(ctx, partsSQL)
 	ends, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
 	windows := []logWindow{{1, math.MaxInt64}}
-	for i := partsOfWindow; i < len(ends); i += partsOfWindow {
+	for i := partsPerWindow; i < len(ends); i += partsPerWindow {
 		windows[len(windows)-1].High = ends[i-1]
 		windows = append(windows, logWindow{ends[i-1], math.MaxInt64})
 	}
@@ -59,8 +59,8 @@ func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
 // survey finds the events related to a batch of messages. With the last batch, the erasure also removes any other data
 // that matches the selection.
 func (j *eraseJob) survey(ctx context.Context, origins []eventstore.MessageID, last bool) (s *eraseSurvey, err error) {
-	s = &eraseSurvey{eraseReader: j.newReader(j.env.Pool, last), last: last, intact: map[eventstore.MessageID]bool{}, perKey: map[erasure.Key]int{}}
-	if err := stmt.QueryRow(ctx, s.db, settledSQL, nil, &s.settled); err != nil {
+	s = &eraseSurvey{eraseReader: j.newReader(j.env.Pool, last), isLastBatch: last, intact: map[eventstore.MessageID]bool{}, perKey: map[erasure.Key]int{}}
+	if err := stmt.QueryRow(ctx, s.db, settledSQL, nil, &s.searchedTo); err != nil {
 		return nil, err
 	}
 	if s.windows, err = logWindows(ctx, s.db); err != nil {

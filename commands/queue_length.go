@@ -15,8 +15,8 @@ const recountInterval = 10 * time.Minute
 
 // cachedLength is a cached queue length, from which leat_core.count_ready counts a long queue without scanning it.
 type cachedLength struct {
-	since, held, runs *int64
-	began             time.Time
+	position, messages, rowsRead *int64
+	began                        time.Time
 }
 
 // lengthCache caches the length of each long queue that was counted recently.
@@ -37,7 +37,7 @@ func (t *lengthCache) get(queue string) cachedLength {
 func (t *lengthCache) keep(queue string, next cachedLength) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if next.since == nil {
+	if next.position == nil {
 		delete(t.queues, queue)
 		return
 	}
@@ -56,7 +56,7 @@ from leat_core.count_ready($1, $2, $3, $4) c`
 func (b Broker) Ready(ctx context.Context, queue string) (ready int64, err error) {
 	last := b.tallies.get(queue)
 	next := cachedLength{began: last.began}
-	err = stmt.QueryRow(ctx, b.env.Pool, readySQL, []any{queue, last.since, last.held, last.runs}, &next.since, &next.held, &next.runs, &ready)
+	err = stmt.QueryRow(ctx, b.env.Pool, readySQL, []any{queue, last.position, last.messages, last.rowsRead}, &next.position, &next.messages, &next.rowsRead, &ready)
 	if err != nil {
 		return 0, err
 	}

@@ -49,7 +49,7 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 	if err := f.Err(); err != nil {
 		return DeadLettersResult{}, err
 	}
-	cmd := deadCommand{kind: eventstore.MessageRecovered, page: b.deadLetterPage, done: b.env.Notifier.Committed}
+	cmd := deadCommand{kind: eventstore.MessageRecovered, page: b.deadLetterPage, afterCommit: b.env.Notifier.Committed}
 	if req.To != "" {
 		// The transaction itself wakes the pollers of the target queues (leat_core.wake).
 		cmd = deadCommand{kind: eventstore.MessageRedriven, page: min(b.deadLetterPage, redrivePage), to: req.To}

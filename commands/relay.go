@@ -49,7 +49,7 @@ type relayTask struct {
 
 // Run works until the context ends. While the database is unavailable, it tries again.
 func (r *Relayer) Run(ctx context.Context) error {
-	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relaysInterval, r.tasks, r.work)
+	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relaysInterval, r.tasks, r.moveRows)
 	return nil
 }
 
@@ -66,8 +66,8 @@ func (r *Relayer) tasks(ctx context.Context) ([]relayTask, error) {
 	})
 }
 
-// work moves the rows of one relay. When a page is rejected, it continues row by row, up to the offending row.
-func (r *Relayer) work(ctx context.Context, t relayTask) {
+// moveRows moves the rows of one relay. When a page is rejected, it continues row by row, up to the offending row.
+func (r *Relayer) moveRows(ctx context.Context, t relayTask) {
 	page := relayPage
 	(&supervise.Task{Name: "relay " + t.name, Logger: r.Logger}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
 		more, err := r.step(ctx, t, page)
@@ -83,7 +83,7 @@ func (r *Relayer) work(ctx context.Context, t relayTask) {
 			page = relayPage
 			return t.every, nil
 		case ctx.Err() == nil:
-			r.note(ctx, t, err)
+			r.recordError(ctx, t, err)
 		}
 		return relaysInterval, err
 	})
@@ -123,8 +123,8 @@ update leat.relays r
 set failure = $2, failed_at = clock_timestamp()
 where r.name = $1 and r.failure is distinct from $2`
 
-// note stores the error with the relay, where the API shows it.
-func (r *Relayer) note(ctx context.Context, t relayTask, failure error) {
+// recordError stores the error with the relay, where the API shows it.
+func (r *Relayer) recordError(ctx context.Context, t relayTask, failure error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
 	text := strings.ReplaceAll(failure.Error(), "\x00", "\uFFFD")

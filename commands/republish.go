@@ -66,9 +66,9 @@ type ResumeRequest struct {
 // republish extends eventstore.Republish with fields that only the commands need.
 type republish struct {
 	eventstore.Republish
-	run   int                 // incremented by each resume; a caller with an older number is refused
-	ends  eventstore.Position // where the range ends; 0 for a stream, whose offsets have no gaps
-	state string              // row of leat.republishes, as text
+	run         int                 // incremented by each resume; a caller with an older number is refused
+	endPosition eventstore.Position // where the range ends; 0 for a stream, whose offsets have no gaps
+	state       string              // row of leat.republishes, as text
 }
 
 const republishColumns = eventstore.RepublishColumns + `,
@@ -79,7 +79,7 @@ const republishColumns = eventstore.RepublishColumns + `,
        r::text`
 
 func (r *republish) columns() []any {
-	return append(r.Columns(), &r.AckedBy, &r.Again, &r.run, &r.ends, &r.state)
+	return append(r.Columns(), &r.AckedBy, &r.Again, &r.run, &r.endPosition, &r.state)
 }
 
 const planRepublishSQL = `-- commands.planRepublish
@@ -141,12 +141,12 @@ func (b Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore
 	if err := req.check(); err != nil {
 		return eventstore.Republish{}, err
 	}
-	r := republisher{b: b, actor: req.Actor, progress: req.Progress, ids: slices.Clone(req.IDs)}
+	r := republisher{broker: b, actor: req.Actor, progress: req.Progress, ids: slices.Clone(req.IDs)}
 	slices.Sort(r.ids)
 	r.ids = slices.Compact(r.ids)
 	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(r.ids), r.republish.columns()...)
 	if err == nil {
-		err = r.settle(ctx, req.Until, cmp.Or(req.Wait, eventstore.SettlePatience))
+		err = r.awaitOpenTransactions(ctx, req.Until, cmp.Or(req.Wait, eventstore.SettlePatience))
 	}
 	switch {
 	case err != nil:
@@ -174,7 +174,7 @@ func (b Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventst
 	if err := f.Err(); err != nil {
 		return eventstore.Republish{}, err
 	}
-	r := republisher{b: b, actor: req.Actor, progress: req.Progress}
+	r := republisher{broker: b, actor: req.Actor, progress: req.Progress}
 	err = stmt.QueryRow(ctx, b.env.Pool, resumeRepublishSQL, []any{req.ID, req.Actor}, append(r.republish.columns(), &r.ids)...)
 	if err != nil {
 		return eventstore.Republish{}, orNotFound(err, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", req.ID))
@@ -238,7 +238,7 @@ func (req *RepublishRequest) args(ids []eventstore.MessageID) []any {
 // republisher is a running republish. It reads only the log, not the queue views. Its progress is in leat.republishes,
 // the view of the republish.* events.
 type republisher struct {
-	b         Broker
+	broker    Broker
 	actor     string
 	progress  func(eventstore.Republish)
 	republish republish
@@ -250,7 +250,7 @@ func (r *republisher) findSuperseded(ctx context.Context) error {
 	if !r.republish.Again || r.republish.Finished {
 		return nil
 	}
-	return stmt.QueryRow(ctx, r.b.env.Pool, supersededSQL, []any{r.republish.state, r.ids}, &r.skipped)
+	return stmt.QueryRow(ctx, r.broker.env.Pool, supersededSQL, []any{r.republish.state, r.ids}, &r.skipped)
 }
 
 func (r *republisher) report() {
@@ -259,11 +259,11 @@ func (r *republisher) report() {
 	}
 }
 
-// settle waits for open transactions that may still publish into the range.
-func (r *republisher) settle(ctx context.Context, until time.Time, timeout time.Duration) error {
-	log := eventstore.New(r.b.env.Pool)
+// awaitOpenTransactions waits for open transactions that may still publish into the range.
+func (r *republisher) awaitOpenTransactions(ctx context.Context, until time.Time, timeout time.Duration) error {
+	log := eventstore.New(r.broker.env.Pool)
 	for began := time.Now(); ; {
-		_, err := log.Settle(ctx, r.republish.ends, until, min(timeout, time.Second))
+		_, err := log.Settle(ctx, r.republish.endPosition, until, min(timeout, time.Second))
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(began) >= timeout {
 			return err
 		}
@@ -287,7 +287,7 @@ func (r *republisher) count(ctx context.Context, req *RepublishRequest) error {
 			described []SelectedMessage
 		)
 		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPage)), Valid: req.Selected != nil}
-		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL, []any{r.republish.state, r.actor, dryRunPage, nil, r.ids, r.skipped, listing},
+		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishSQL, []any{r.republish.state, r.actor, dryRunPage, nil, r.ids, r.skipped, listing},
 			append(r.republish.columns(), &selected, &described)...)
 		if req.Describe -= len(described); err == nil && len(selected) > 0 {
 			err = req.Selected(selected, described)
@@ -339,7 +339,7 @@ func (r *republisher) pageSize() int {
 func (r *republisher) page(ctx context.Context, size int) error {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		next := r.republish
-		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL,
+		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishSQL,
 			[]any{r.republish.state, r.actor, size, publish.StreamLockTimeout.Milliseconds(), r.ids, r.skipped, nil}, append(next.columns(), nil, nil)...)
 		if err == nil {
 			r.republish = next
@@ -365,7 +365,7 @@ func (r *republisher) pause(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(max(0, d))
 	defer timer.Stop()
 	select {
-	case <-r.b.env.Stopping:
+	case <-r.broker.env.Stopping:
 		return core.ShuttingDown()
 	case <-ctx.Done():
 		return ctx.Err()
@@ -374,7 +374,7 @@ func (r *republisher) pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-timer.C:
 		return nil
-	case <-r.b.env.Stopping:
+	case <-r.broker.env.Stopping:
 		return core.ShuttingDown()
 	case <-ctx.Done():
 		return ctx.Err()

@@ -45,8 +45,8 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 	case parts == 0:
 		return result, eventstore.NewError(eventstore.BatchEmpty, "The transaction has no publish, ack, commit or cancel.")
 	case parts == 1 && len(t.Publish) == 1: // a lone publish can share a group commit
-		published, err := b.publisher.Publish(ctx, whole(t.Publish[0]))
-		return TransactionResult{Publish: []PublishResult{published}}, inPart("publish", 0, err)
+		published, err := b.publisher.Publish(ctx, allOrNothing(t.Publish[0]))
+		return TransactionResult{Publish: []PublishResult{published}}, withFieldPrefix("publish", 0, err)
 	}
 	leave, err := b.env.Enter()
 	if err != nil {
@@ -56,7 +56,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 	queues := make([]eventstore.ChannelID, len(t.Cancel))
 	for i, req := range t.Cancel {
 		if queues[i], err = b.checkCancel(ctx, req); err != nil {
-			return result, inPart("cancel", i, err)
+			return result, withFieldPrefix("cancel", i, err)
 		}
 	}
 	staged := make([]*publish.Staged, 0, len(t.Publish))
@@ -71,9 +71,9 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 		}
 	}()
 	for i, req := range t.Publish {
-		s, err := b.publisher.Stage(ctx, whole(req))
+		s, err := b.publisher.Stage(ctx, allOrNothing(req))
 		if err != nil {
-			return result, inPart("publish", i, err)
+			return result, withFieldPrefix("publish", i, err)
 		}
 		staged = append(staged, s)
 	}
@@ -88,7 +88,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 	}
 }
 
-func whole(req PublishRequest) PublishRequest {
+func allOrNothing(req PublishRequest) PublishRequest {
 	req.Partial = false
 	return req
 }
@@ -108,7 +108,7 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 	defer cancel()
 	var in inputOutcome
 	err = pgx.BeginTxFunc(ctx, b.env.Pool, pgx.TxOptions{BeginQuery: beginTransactSQL}, func(tx pgx.Tx) (err error) {
-		if in, err = b.consumeInputs(ctx, tx, t); err != nil || in.repeated != nil {
+		if in, err = b.consumeInputs(ctx, tx, t); err != nil || in.alreadyAppliedErr != nil {
 			return stmt.NotExecuted(err)
 		}
 		result, err = cancelAndWrite(ctx, tx, t, staged, in.cause)
@@ -120,7 +120,7 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 	for _, notify := range in.committed {
 		notify()
 	}
-	result.Duplicate = in.repeated != nil
+	result.Duplicate = in.alreadyAppliedErr != nil
 	return result, nil
 }
 
@@ -145,7 +145,7 @@ func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged 
 	)
 	for _, i := range lockOrder(requests, staged) {
 		result, err := staged[i].Write(ctx, tx, cause)
-		switch err = inPart("publish", i, stmt.NotExecuted(err)); {
+		switch err = withFieldPrefix("publish", i, stmt.NotExecuted(err)); {
 		case len(requests[i].Messages) == 0 && errors.Is(err, &eventstore.Error{Code: eventstore.VersionConflict}):
 			conflict = cmp.Or(conflict, err)
 		case err != nil:
@@ -161,10 +161,10 @@ func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged 
 
 // inputOutcome is the outcome of a transaction's acks and commits.
 type inputOutcome struct {
-	fresh     bool  // at least one ack or commit took effect in this transaction
-	repeated  error // identifies an ack or commit that had already been applied
-	committed []func()
-	cause     eventstore.MessageID // the consumed message, as default CausedBy of the publishes; 0: none
+	fresh             bool  // at least one ack or commit took effect in this transaction
+	alreadyAppliedErr error // identifies an ack or commit that had already been applied
+	committed         []func()
+	cause             eventstore.MessageID // the consumed message, as default CausedBy of the publishes; 0: none
 }
 
 // hasAutoCause reports whether the transaction publishes, and consumes exactly one message.
@@ -184,14 +184,14 @@ func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in
 	for i, req := range t.Ack {
 		acked, committed, err := b.deliverer.AckIn(ctx, tx, req)
 		if err != nil {
-			return in, inPart("ack", i, err)
+			return in, withFieldPrefix("ack", i, err)
 		}
 		if len(acked.Failed) > 0 {
 			f := acked.Failed[0]
-			return in, inPart("ack", i, eventstore.NewError(f.Code, "Receipt %s: %s", f.Receipt, f.Message))
+			return in, withFieldPrefix("ack", i, eventstore.NewError(f.Code, "Receipt %s: %s", f.Receipt, f.Message))
 		}
 		if acked.AlreadySettled > 0 {
-			in.repeated = inPart("ack", i, eventstore.NewError(eventstore.AlreadySettled, "Some of the messages were acknowledged before."))
+			in.alreadyAppliedErr = withFieldPrefix("ack", i, eventstore.NewError(eventstore.AlreadySettled, "Some of the messages were acknowledged before."))
 		}
 		in.fresh, in.committed = in.fresh || acked.Settled > 0, append(in.committed, committed)
 		if automatic {
@@ -202,15 +202,15 @@ func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in
 	for i, c := range t.Commit {
 		moved, last, err := c.run(ctx, tx, automatic)
 		if err != nil {
-			return in, inPart("commit", i, err)
+			return in, withFieldPrefix("commit", i, err)
 		}
 		if !moved {
-			in.repeated = inPart("commit", i, eventstore.NewError(eventstore.PointMoved, "The offsets were committed before."))
+			in.alreadyAppliedErr = withFieldPrefix("commit", i, eventstore.NewError(eventstore.PointMoved, "The offsets were committed before."))
 		}
 		in.fresh, in.cause = in.fresh || moved, last
 	}
 	if in.fresh {
-		return in, in.repeated
+		return in, in.alreadyAppliedErr
 	}
 	return in, nil
 }
@@ -230,8 +230,8 @@ func lockOrder(requests []PublishRequest, staged []*publish.Staged) []int {
 	return order
 }
 
-// inPart prefixes an error's field names with the part of the transaction, such as publish[0].
-func inPart(list string, i int, err error) error {
+// withFieldPrefix prefixes an error's field names with the part of the transaction, such as publish[0].
+func withFieldPrefix(list string, i int, err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok {
 		return err

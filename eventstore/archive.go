@@ -40,7 +40,7 @@ func (s *Store) NoteArchive(ctx context.Context, actor string, r ArchivedRange) 
 	if err != nil {
 		return 0, err
 	}
-	err = s.inLog(ctx, func(tx pgx.Tx) error {
+	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		var digest *string
 		var left bool
 		var noted *Position

@@ -71,7 +71,7 @@ order by e.position
 limit $3`
 
 // readRange visits the events in (after, to] in order and in binary form, up to limit; 0 means no limit. A row is valid
-// only until the next visit. The transaction must come from inLog.
+// only until the next visit. The transaction must come from withIndexScans.
 func readRange(ctx context.Context, tx pgx.Tx, after, to Position, limit int, visit func(row [][]byte) error) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -106,8 +106,8 @@ func positionOf(row [][]byte) (Position, error) {
 	return Position(binary.BigEndian.Uint64(row[positionColumn])), nil
 }
 
-// flushAt is how many bytes are buffered before hashing, because hashing short pieces is slow.
-const flushAt = 32 << 10
+// hashBufferBytes is how many bytes are buffered before hashing, because hashing short pieces is slow.
+const hashBufferBytes = 32 << 10
 
 // hasher digests events in their canonical form.
 type hasher struct {
@@ -132,7 +132,7 @@ func (h *hasher) add(row [][]byte, c contents) (size int64) {
 		h.buffer = binary.BigEndian.AppendUint32(h.buffer, uint32(len(value)))
 		h.buffer = append(h.buffer, value...)
 	}
-	if len(h.buffer) >= flushAt {
+	if len(h.buffer) >= hashBufferBytes {
 		h.flush()
 	}
 	return size
@@ -151,7 +151,7 @@ func (h *hasher) addLeaf(row [][]byte, leaf tlog.Hash) (size int64) {
 		}
 	}
 	h.buffer = append(append(append(h.buffer, leaf[:]...), nulls), row[channelColumn]...)
-	if len(h.buffer) >= flushAt {
+	if len(h.buffer) >= hashBufferBytes {
 		h.flush()
 	}
 	return size

@@ -72,8 +72,8 @@ func (b *blockHasher) addLeaf(row [][]byte, leaf tlog.Hash) {
 	b.events++
 }
 
-// end finishes the current hash chain block at the given position, returns it with its digest, and starts a new one.
-func (b *blockHasher) end(to Position) Block {
+// finishBlock finishes the current hash chain block at the given position, returns it with its digest, and starts a new one.
+func (b *blockHasher) finishBlock(to Position) Block {
 	block := Block{To: to, Events: b.events, Digest: b.hasher.sum()}
 	b.events = 0
 	return block

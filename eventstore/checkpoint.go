@@ -40,7 +40,7 @@ func (s *Store) sign(ctx context.Context) error {
 	}
 	keys, err := evidence.ReadKeys(s.KeyFile)
 	if err == nil {
-		err = s.inLog(ctx, func(tx pgx.Tx) error { return s.signTx(ctx, tx, keys) })
+		err = s.withIndexScans(ctx, func(tx pgx.Tx) error { return s.signTx(ctx, tx, keys) })
 	}
 	if err != nil {
 		return fmt.Errorf("sign a checkpoint: %w", FromPg(err))
@@ -55,7 +55,7 @@ func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error
 		root   []byte
 		stored string
 		origin *string
-		last   = s.signed.Load() // the last signed checkpoint; loaded first, so it cannot be newer than the query's result
+		last   = s.lastSigned.Load() // the last signed checkpoint; loaded first, so it cannot be newer than the query's result
 	)
 	switch err := tx.QueryRow(ctx, unsignedSQL).Scan(&to, &c.Size, &root, &stored, &origin, &c.Previous); {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -84,7 +84,7 @@ func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error
 		_, err = tx.Exec(ctx, saveCheckpointSQL, to, signed)
 	}
 	if err == nil {
-		s.signed.Store(&c)
+		s.lastSigned.Store(&c)
 	}
 	return err
 }

@@ -141,9 +141,9 @@ func (c *compaction) verify(ctx context.Context) error {
 // letters a day would keep every partition of the log alive.
 const mergeEvents = 10_000
 
-// merged returns the compacted partitions to create. It omits empty ones, and merges a small one with the next unless a
+// mergedPartitions returns the compacted partitions to create. It omits empty ones, and merges a small one with the next unless a
 // partition that is not being replaced lies between them.
-func (c *compaction) merged() (tables []replacement) {
+func (c *compaction) mergedPartitions() (tables []replacement) {
 	for _, part := range c.parts {
 		if len(part.Positions) == 0 {
 			continue
@@ -162,7 +162,7 @@ func (c *compaction) remainsBetween(low, high Position) bool {
 }
 
 func (c *compaction) stage(ctx context.Context) error {
-	for _, table := range c.merged() {
+	for _, table := range c.mergedPartitions() {
 		if err := c.stagePartition(ctx, table); err != nil {
 			return err
 		}
@@ -202,7 +202,7 @@ func (c *compaction) stagePartition(ctx context.Context, part replacement) error
 			// boundaries, and must contain whole segments.
 			s := d.segments.At(last)
 			if len(rest) == 0 || (b.events >= sealEvents || b.bytes >= sealBytes) && (s == nil || Position(rest[0]) > s.To) {
-				c.next.Kept, b.bytes = append(c.next.Kept, b.end(last)), 0
+				c.next.Kept, b.bytes = append(c.next.Kept, b.finishBlock(last)), 0
 			}
 			return nil
 		})

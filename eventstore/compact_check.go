@@ -64,7 +64,7 @@ func (r *Retention) wantChecks(ctx context.Context, c *compaction) error {
 // dropChecked runs one compaction. If this broker archives, it also runs the checks that the compaction waits for.
 func (r *Retention) dropChecked(ctx context.Context) (Position, error) {
 	checker := r.Store.ArchiveChecker
-	to, err := r.dropSome(ctx, checker != nil)
+	to, err := r.compactOnce(ctx, checker != nil)
 	for errors.Is(err, errUnchecked) {
 		if checker == nil {
 			return 0, nil
@@ -72,7 +72,7 @@ func (r *Retention) dropChecked(ctx context.Context) (Position, error) {
 		if released, err := checker.Check(ctx); err != nil || !released {
 			return 0, err
 		}
-		to, err = r.dropSome(ctx, false)
+		to, err = r.compactOnce(ctx, false)
 	}
 	return to, err
 }

@@ -121,7 +121,7 @@ func (c *compaction) addKeptToTree(ctx context.Context) error {
 				err = readEvents(ctx, c.tx, positions, func(_ Position, row [][]byte) error { g.add(&unused, row); return nil })
 			}
 			if err == nil {
-				err = g.end(ctx, c.tx, positions[len(positions)-1])
+				err = g.closeSegment(ctx, c.tx, positions[len(positions)-1])
 			}
 			if err != nil {
 				return err

@@ -41,7 +41,7 @@ func KeepConnection(conn *pgconn.PgConn, err *pgconn.PgError) bool {
 // Poke reports that events may have been appended.
 //
 // Deprecated: Use Notifier.Committed.
-func (h *Head) Poke() { h.poke() }
+func (h *Head) Poke() { h.wake() }
 
 // SettledPositionTx is SettledPosition in a read committed transaction.
 //

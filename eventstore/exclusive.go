@@ -13,8 +13,8 @@ import (
 // A pending ACCESS EXCLUSIVE lock blocks all later transactions, so it is requested only when it can be granted almost
 // at once.
 const (
-	exclusiveLockTimeout = `set local lock_timeout = '250ms'`
-	usersInterval        = 50 * time.Millisecond
+	exclusiveLockTimeout   = `set local lock_timeout = '250ms'`
+	tableUsersPollInterval = 50 * time.Millisecond
 )
 
 // Transactions are identified by their virtual id, which every role may see.
@@ -51,8 +51,8 @@ left join pg_catalog.pg_stat_activity a on a.pid = u.pid
 order by a.xact_start
 limit 1`
 
-// inUse returns an error that identifies the oldest of the open transactions that block an exclusive table lock.
-func inUse(ctx context.Context, pool session, open []*tableUser) error {
+// tablesInUseError returns an error that identifies the oldest of the open transactions that block an exclusive table lock.
+func tablesInUseError(ctx context.Context, pool session, open []*tableUser) error {
 	var (
 		oldest int
 		h      Holder
@@ -129,7 +129,7 @@ func awaitUsers(ctx context.Context, pool session, end time.Time, tables []strin
 			return err
 		}
 		if known != nil && time.Now().After(end) {
-			return inUse(ctx, pool, open)
+			return tablesInUseError(ctx, pool, open)
 		}
 		known = []string{}
 		for _, u := range open {
@@ -138,7 +138,7 @@ func awaitUsers(ctx context.Context, pool session, end time.Time, tables []strin
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(usersInterval):
+		case <-time.After(tableUsersPollInterval):
 		}
 	}
 }

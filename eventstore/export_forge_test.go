@@ -12,7 +12,7 @@ func (s *Store) RedigestLastSeal(ctx context.Context) (*Seal, error) {
 	if err != nil {
 		return nil, err
 	}
-	return seal, s.inLog(ctx, func(tx pgx.Tx) (err error) {
+	return seal, s.withIndexScans(ctx, func(tx pgx.Tx) (err error) {
 		var check chainCheck
 		seal.Blocks, err = check.verifyBlocks(ctx, tx, blocksOf([]Seal{*seal}))
 		seal.Events = check.Events
@@ -23,7 +23,7 @@ func (s *Store) RedigestLastSeal(ctx context.Context) (*Seal, error) {
 
 // PruneLastSegment reduces the last Merkle tree segment to the given events, as retention does.
 func (s *Store) PruneLastSegment(ctx context.Context, keep ...Position) error {
-	return s.inLog(ctx, func(tx pgx.Tx) error {
+	return s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		list, err := querySegments(ctx, tx, lastSegmentSQL)
 		if err != nil {
 			return err

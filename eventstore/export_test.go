@@ -32,14 +32,14 @@ func (s *Store) SealUnsalted(ctx context.Context) (*Seal, error) {
 	if last != nil {
 		seal.From, seal.Previous = last.To+1, last.Digest
 	}
-	return seal, s.inLog(ctx, func(tx pgx.Tx) error {
+	return seal, s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		high, err := settledPosition(ctx, tx)
 		if err != nil {
 			return err
 		}
 		erased, err := readErasures(ctx, tx, seal.From-1, high)
 		if err == nil {
-			err = digestBlocks(seal, logRows(ctx, tx), unsalted(erased, false), high)
+			err = digestBlocks(seal, logRows(ctx, tx), unsaltedHasher(erased, false), high)
 		}
 		if err != nil {
 			return err

@@ -36,8 +36,8 @@ func (b *blockHasher) addFormat1(row [][]byte) {
 	b.add(old[:], contents{payload: row[payloadColumn], headers: row[headersColumn]})
 }
 
-// resealed is the data of a log.resealed event.
-type resealed struct {
+// resealedData is the data of a log.resealed event.
+type resealedData struct {
 	Seal   Position `json:"seal"` // the last log.sealed event that it covers
 	Blocks []Block  `json:"blocks"`
 }
@@ -64,7 +64,7 @@ func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased er
 	}
 	for i := range blocks {
 		b := &blocks[i]
-		if b.format1 = b.seal <= end; !b.format1 || !erased.within(b.from, b.To) {
+		if b.format1 = b.seal <= end; !b.format1 || !erased.anyInRange(b.from, b.To) {
 			continue
 		}
 		var current Block
@@ -78,7 +78,7 @@ func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased er
 	return nil
 }
 
-func (all erasures) within(from, to Position) bool {
+func (all erasures) anyInRange(from, to Position) bool {
 	for position := range all {
 		if position >= from && position <= to {
 			return true
@@ -95,7 +95,7 @@ func (s *Store) PrepareErasure(ctx context.Context) error {
 		return FromPg(err)
 	}
 	for more {
-		err := s.inLog(ctx, func(tx pgx.Tx) (err error) {
+		err := s.withIndexScans(ctx, func(tx pgx.Tx) (err error) {
 			more, err = resealTx(ctx, tx)
 			return err
 		})
@@ -138,7 +138,7 @@ func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
 	if err != nil || len(seals) == 0 {
 		return false, err
 	}
-	event := resealed{Seal: seals[len(seals)-1].Position, Blocks: []Block{}}
+	event := resealedData{Seal: seals[len(seals)-1].Position, Blocks: []Block{}}
 	for _, block := range blocksOf(seals) {
 		var old, current blockHasher
 		err := readRange(ctx, tx, block.from-1, block.To, 0, func(row [][]byte) error {
@@ -149,8 +149,8 @@ func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		if old.end(block.To) == block.Block { // a tampered block is not resealed, so it keeps failing verification
-			event.Blocks = append(event.Blocks, current.end(block.To))
+		if old.finishBlock(block.To) == block.Block { // a tampered block is not resealed, so it keeps failing verification
+			event.Blocks = append(event.Blocks, current.finishBlock(block.To))
 		}
 	}
 	data, err := json.Marshal(event)

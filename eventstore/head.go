@@ -18,7 +18,7 @@ const (
 type Head struct {
 	store    *Store
 	notifier *Notifier
-	poked    chan struct{}
+	woken    chan struct{}
 
 	mu      sync.Mutex
 	settled Position
@@ -29,18 +29,18 @@ type Head struct {
 // NewHead returns a Head, which tracks the readable end of the store's log and learns of commits from the notifier.
 // Wait works only while Run is running.
 func NewHead(store *Store, notifier *Notifier) *Head {
-	h := &Head{store: store, notifier: notifier, poked: make(chan struct{}, 1), moved: make(chan struct{})}
-	notifier.Follow(h.poke)
+	h := &Head{store: store, notifier: notifier, woken: make(chan struct{}, 1), moved: make(chan struct{})}
+	notifier.Follow(h.wake)
 	return h
 }
 
-// poke notes that events may have been appended. Without waiting readers it does nothing.
-func (h *Head) poke() {
-	if !h.awaited() {
+// wake notes that events may have been appended. Without waiting readers it does nothing.
+func (h *Head) wake() {
+	if !h.hasWaiters() {
 		return
 	}
 	select {
-	case h.poked <- struct{}{}:
+	case h.woken <- struct{}{}:
 	default:
 	}
 }
@@ -50,7 +50,7 @@ func (h *Head) poke() {
 func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
 	h.join(1)
 	defer h.join(-1)
-	h.poke() // catch events appended before this reader registered
+	h.wake() // catch events appended before this reader registered
 	for {
 		h.mu.Lock()
 		settled, moved := h.settled, h.moved
@@ -83,10 +83,10 @@ func (h *Head) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-h.poked:
+		case <-h.woken:
 		case <-time.After(h.notifier.LookEvery()): // poll, in case an append came without a notification
 		}
-		if !h.awaited() {
+		if !h.hasWaiters() {
 			continue
 		}
 		asking, cancel := context.WithTimeout(ctx, 15*time.Second) // the connection may hang without an error
@@ -102,7 +102,7 @@ func (h *Head) Run(ctx context.Context) error {
 	}
 }
 
-func (h *Head) awaited() bool {
+func (h *Head) hasWaiters() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.waiting > 0

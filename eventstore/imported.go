@@ -91,7 +91,7 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 			return err
 		}
 		if s.split(1, tail.To) || s.split(2, tail.To) {
-			if seals, err = resealRange(tail, s.splitPoints, s.renumbered, erased, format1); err != nil {
+			if seals, err = resealRange(tail, s.splitPoints, s.eachRenumberedRow, erased, format1); err != nil {
 				return err
 			}
 		}
@@ -120,7 +120,7 @@ func resealRange(whole Seal, ends []Position, rows rowSource, erased erasures, f
 	for _, end := range append(slices.Clip(ends), whole.To) {
 		for last.To < min(end, whole.To) {
 			last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: unsaltedAlgorithm}
-			if err := digestBlocks(&last, rows, unsalted(erased, format1), end); err != nil {
+			if err := digestBlocks(&last, rows, unsaltedHasher(erased, format1), end); err != nil {
 				return nil, err
 			}
 			seals = append(seals, last)

@@ -22,9 +22,9 @@ type GuessedChannel struct {
 	First Position // position of the channel's first event
 }
 
-// widestGaps[n] is the most skipped channel IDs to try per gap, when the search assumes n gaps among the events of one
+// maxSkippedIDsPerGap[n] is the most skipped channel IDs to try per gap, when the search assumes n gaps among the events of one
 // hash chain seal. A crash skips up to 32 IDs.
-var widestGaps = []ChannelID{0, 256, 40, 8}
+var maxSkippedIDsPerGap = []ChannelID{0, 256, 40, 8}
 
 // searchBudget limits the bytes hashed while searching for a match with one seal.
 const searchBudget = 2 << 30
@@ -32,8 +32,8 @@ const searchBudget = 2 << 30
 // sealSearch recovers the original IDs of imported channels, by trying candidates until the events match each hash
 // chain seal.
 type sealSearch struct {
-	guessed []GuessedChannel
-	ids     map[ChannelID]ChannelID // maps each channel's provisional ID to the candidate ID being tried
+	guessedChannels []GuessedChannel
+	ids             map[ChannelID]ChannelID // maps each channel's provisional ID to the candidate ID being tried
 
 	seal        Seal
 	format1     bool
@@ -52,7 +52,7 @@ where e.channel_id = m.guess`
 // correctIDs replaces guessed channel IDs with those that make the hash chain's seals match. It stops at the first seal
 // that it cannot match, which verification then reports.
 func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) error {
-	s := sealSearch{guessed: l.Guessed, ids: map[ChannelID]ChannelID{}}
+	s := sealSearch{guessedChannels: l.Guessed, ids: map[ChannelID]ChannelID{}}
 	for _, g := range l.Guessed {
 		s.ids[g.ID] = g.ID
 	}
@@ -72,7 +72,7 @@ func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) erro
 			return err
 		}
 		end := sort.Search(len(l.Guessed), func(i int) bool { return l.Guessed[i].First > s.seal.To })
-		for gaps, widest := range widestGaps {
+		for gaps, widest := range maxSkippedIDsPerGap {
 			if found = s.try(first, end, gaps, widest); found {
 				break
 			}
@@ -128,8 +128,8 @@ func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
 
 // shiftChannelIDs moves a channel's guessed ID, and the following IDs that were derived from it.
 func (s *sealSearch) shiftChannelIDs(first int, by ChannelID) {
-	for i := first; i < len(s.guessed) && (i == first || s.guessed[i].ID == s.guessed[i-1].ID+1); i++ {
-		s.ids[s.guessed[i].ID] += by
+	for i := first; i < len(s.guessedChannels) && (i == first || s.guessedChannels[i].ID == s.guessedChannels[i-1].ID+1); i++ {
+		s.ids[s.guessedChannels[i].ID] += by
 	}
 }
 
@@ -150,7 +150,7 @@ func (s *sealSearch) split(more int, before Position) bool {
 
 func (s *sealSearch) matches() bool {
 	const overhead = 4 << 10 // fixed cost of one trial, as an equivalent number of hashed bytes
-	seals, err := resealRange(s.seal, s.splitPoints, s.renumbered, s.erased, s.format1)
+	seals, err := resealRange(s.seal, s.splitPoints, s.eachRenumberedRow, s.erased, s.format1)
 	var last Seal
 	for _, last = range seals {
 		s.budget -= last.Bytes + overhead
@@ -160,9 +160,9 @@ func (s *sealSearch) matches() bool {
 	return err == nil && (last.Digest == s.seal.Digest || slices.Equal(last.Blocks, s.seal.Blocks))
 }
 
-// renumbered visits the loaded event rows, with their guessed channel IDs replaced by the candidates being tried. It is
+// eachRenumberedRow visits the loaded event rows, with their guessed channel IDs replaced by the candidates being tried. It is
 // a rowSource.
-func (s *sealSearch) renumbered(after, to Position, limit int, visit func([][]byte) error) error {
+func (s *sealSearch) eachRenumberedRow(after, to Position, limit int, visit func([][]byte) error) error {
 	index := func(after Position) int {
 		return sort.Search(len(s.rows), func(i int) bool { return Position(binary.BigEndian.Uint64(s.rows[i][positionColumn])) > after })
 	}

@@ -30,7 +30,7 @@ const (
 	// BrokerLife is how long a broker counts as alive after it has renewed its row.
 	BrokerLife = 3 * heartbeatInterval
 	// Commits within this time share a notification to other brokers.
-	gatherCommits = 5 * time.Millisecond
+	notifyCoalesceWindow = 5 * time.Millisecond
 	// A notification has less than 8,000 bytes, and an id has at most 10 digits.
 	idsPerNotification = 700
 
@@ -240,7 +240,7 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 	)
 	for {
 		now := time.Now()
-		crowded, channels := n.due(now, told)
+		crowded, channels := n.takeDueChannels(now, told)
 		if !entered || crowded != looks || now.Sub(alive) >= n.config.AliveEvery {
 			if err := n.renewHeartbeat(ctx, conn, crowded); err != nil {
 				return err
@@ -257,7 +257,7 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 			}
 			told = now
 		}
-		heard, err := n.listen(ctx, conn, alive.Add(n.config.AliveEvery), told.Add(gatherCommits))
+		heard, err := n.listen(ctx, conn, alive.Add(n.config.AliveEvery), told.Add(notifyCoalesceWindow))
 		if err != nil {
 			return err
 		}
@@ -295,12 +295,12 @@ func (n *Notifier) startFastPolling() {
 	n.fastPollUntil = time.Now().Add(n.config.CrowdLasts)
 }
 
-// due reports whether the broker is in fast polling mode, in which SQL callers can skip NOTIFY. It also dequeues the
+// takeDueChannels reports whether the broker is in fast polling mode, in which SQL callers can skip NOTIFY. It also dequeues the
 // channels whose new messages must now be announced to other brokers.
-func (n *Notifier) due(now, told time.Time) (crowded bool, channels []ChannelID) {
+func (n *Notifier) takeDueChannels(now, told time.Time) (crowded bool, channels []ChannelID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(n.pending) > 0 && now.Sub(told) >= gatherCommits {
+	if len(n.pending) > 0 && now.Sub(told) >= notifyCoalesceWindow {
 		channels = slices.Collect(maps.Keys(n.pending))
 		clear(n.pending)
 	}

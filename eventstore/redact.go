@@ -17,11 +17,11 @@ import (
 // keys, content types and data of events. It destroys the salts of the old values, so that no digest
 // can confirm a guess of them.
 type Redaction struct {
-	tx       pgx.Tx
-	segments tree.Segments
-	added    map[Position]bool
-	sealed   map[Position]tree.Commitments // salted hashes of the events' fields before the erasure
-	limited  map[Position]Digest           // for events sealed by earlier releases: a digest of the fields that must not change
+	tx               pgx.Tx
+	segments         tree.Segments
+	added            map[Position]bool
+	sealed           map[Position]tree.Commitments // salted hashes of the events' fields before the erasure
+	immutableDigests map[Position]Digest           // for events sealed by earlier releases: a digest of the fields that must not change
 }
 
 const unsaltedSQL = `-- eventstore.unsalted
@@ -30,7 +30,7 @@ select p from unnest($1::bigint[]) p where leat_core.has_unsalted_digest(p)`
 // BeginRedaction must be called before an erasure updates the events at these positions, and Finish afterwards. The
 // transaction must hold the advisory lock "erase" exclusively.
 func BeginRedaction(ctx context.Context, tx pgx.Tx, positions []Position) (r *Redaction, err error) {
-	r = &Redaction{tx: tx, added: map[Position]bool{}, sealed: map[Position]tree.Commitments{}, limited: map[Position]Digest{}}
+	r = &Redaction{tx: tx, added: map[Position]bool{}, sealed: map[Position]tree.Commitments{}, immutableDigests: map[Position]Digest{}}
 	return r, r.Add(ctx, positions)
 }
 
@@ -72,7 +72,7 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 	var event rowEvent
 	return readEvents(ctx, r.tx, sealed, func(position Position, row [][]byte) error {
 		if s := r.segments.At(position); s == nil {
-			r.limited[position] = unerasable(row)
+			r.immutableDigests[position] = unerasable(row)
 		} else if c, member := s.Current(event.decode(row, nil)); member {
 			r.sealed[position] = c
 		}
@@ -87,17 +87,17 @@ func unerasable(row [][]byte) Digest {
 // Limited reports whether an earlier release has sealed an event. Then only its payload and headers
 // can be erased, and the message.erased event must have their digests.
 func (r *Redaction) Limited(position Position) bool {
-	_, limited := r.limited[position]
+	_, limited := r.immutableDigests[position]
 	return limited
 }
 
 // Finish records the changes in log.resealed events. A payload may only have been removed.
 func (r *Redaction) Finish(ctx context.Context, actor string) error {
-	positions := make([]Position, 0, len(r.sealed)+len(r.limited))
+	positions := make([]Position, 0, len(r.sealed)+len(r.immutableDigests))
 	for position := range r.sealed {
 		positions = append(positions, position)
 	}
-	for position := range r.limited {
+	for position := range r.immutableDigests {
 		positions = append(positions, position)
 	}
 	earlier := make([]int, len(r.segments))
@@ -109,7 +109,7 @@ func (r *Redaction) Finish(ctx context.Context, actor string) error {
 		if !r.Limited(position) {
 			return r.segments.At(position).Redact(r.sealed[position], event.decode(row, nil))
 		}
-		if unerasable(row) != r.limited[position] {
+		if unerasable(row) != r.immutableDigests[position] {
 			return fmt.Errorf("an earlier release has sealed event %d, so only its payload and headers can be erased", position)
 		}
 		return nil
@@ -167,7 +167,7 @@ func (s *Store) NoteRewrites(ctx context.Context, rewrites json.RawMessage) erro
 	if err != nil {
 		return err
 	}
-	return FromPg(s.inLog(ctx, func(tx pgx.Tx) error {
+	return FromPg(s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		for _, data := range events {
 			if _, err := tx.Exec(ctx, appendResealedSQL, data); err != nil {
 				return err

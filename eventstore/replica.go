@@ -22,18 +22,18 @@ const replicaTimeout = time.Second
 type Replica struct {
 	Logger *slog.Logger
 
-	primary *pgxpool.Pool
-	pool    *pgxpool.Pool
-	id      string        // ID of this Replica's row in leat.settled, which no other database can have
-	marking chan struct{} // mutex, held while a marker is written to leat.settled
-	begun   atomic.Int64  // number of the last replay marker whose write to the primary has started
-	mark    atomic.Int64  // number of the last committed marker row, used to check the standby's replay
-	ready   atomic.Bool
+	primary         *pgxpool.Pool
+	pool            *pgxpool.Pool
+	id              string        // ID of this Replica's row in leat.settled, which no other database can have
+	markerLock      chan struct{} // mutex, held while a marker is written to leat.settled
+	startedMarker   atomic.Int64  // number of the last replay marker whose write to the primary has started
+	committedMarker atomic.Int64  // number of the last committed marker row, used to check the standby's replay
+	ready           atomic.Bool
 }
 
 // NewReplica makes a Replica. The standby need not be there yet.
 func NewReplica(ctx context.Context, primary *pgxpool.Pool, standby *pgxpool.Config, logger *slog.Logger) (r *Replica, err error) {
-	r = &Replica{Logger: logger, primary: primary, id: rand.Text(), marking: make(chan struct{}, 1)}
+	r = &Replica{Logger: logger, primary: primary, id: rand.Text(), markerLock: make(chan struct{}, 1)}
 	standby.PrepareConn = r.prepare
 	r.pool, err = pgxpool.NewWithConfig(ctx, standby)
 	return r, err
@@ -94,24 +94,24 @@ set mark = excluded.mark,
 // write commits a marker row on the primary, whose replay shows that a standby has caught up. Its transaction starts
 // after the call. Concurrent calls share one marker.
 func (r *Replica) write(ctx context.Context) error {
-	begun := r.begun.Load()
+	begun := r.startedMarker.Load()
 	select {
-	case r.marking <- struct{}{}:
-		defer func() { <-r.marking }()
+	case r.markerLock <- struct{}{}:
+		defer func() { <-r.markerLock }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if r.mark.Load() > begun {
+	if r.committedMarker.Load() > begun {
 		return nil
 	}
-	mark := r.begun.Add(1)
+	mark := r.startedMarker.Add(1)
 	batch := &pgx.Batch{}
 	batch.Queue(localSQL)
 	batch.Queue(markSQL, r.id, mark)
 	if err := r.primary.SendBatch(ctx, batch).Close(); err != nil {
 		return FromPg(err)
 	}
-	r.mark.Store(mark)
+	r.committedMarker.Store(mark)
 	return nil
 }
 
@@ -126,7 +126,7 @@ var errBehind = errors.New("the standby has not replayed the last commits of the
 // may lead to several standbys, so each connection is checked separately.
 func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err error) {
 	const known = "mark"
-	mark, replayed := r.mark.Load(), int64(0)
+	mark, replayed := r.committedMarker.Load(), int64(0)
 	if last, ok := conn.PgConn().CustomData()[known].(int64); ok && last >= mark {
 		return true, nil
 	}

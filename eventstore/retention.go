@@ -114,8 +114,8 @@ func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, erro
 
 // logStateOptions holds options that make Store.logState load only what the next compaction needs.
 type logStateOptions struct {
-	held    bool // a message still needs the oldest partition, so it cannot be dropped
-	digests int  // number of partitions whose chain digest is looked up
+	oldestPinned bool // a message still needs the oldest partition, so it cannot be dropped
+	digests      int  // number of partitions whose chain digest is looked up
 }
 
 func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOptions, messages bool) (state logState, err error) {
@@ -149,7 +149,7 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOption
 	if err != nil {
 		return state, fmt.Errorf("look at the partitions of the log: %w", FromPg(err))
 	}
-	if next != nil && next.held {
+	if next != nil && next.oldestPinned {
 		state.pins = append(state.pins, LogPin{What: "messages"})
 	}
 	for i := range state.Partitions {
@@ -211,7 +211,7 @@ select leat_core.prune_causes($1, 50000)`
 func (s *Store) pruneHistory(ctx context.Context) error {
 	var begin int64
 	err := s.pool.QueryRow(ctx, firstPositionSQL).Scan(&begin)
-	due := begin != s.pruned.Load()
+	due := begin != s.prunedTo.Load()
 	for more := due; more && err == nil; {
 		err = s.pool.QueryRow(ctx, pruneHistorySQL).Scan(&more)
 	}
@@ -221,7 +221,7 @@ func (s *Store) pruneHistory(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("remove the statistics of dropped events: %w", FromPg(err))
 	}
-	s.pruned.Store(begin)
+	s.prunedTo.Store(begin)
 	return nil
 }
 
@@ -238,12 +238,12 @@ select exists (
            where not f.compacted and (f.part).high <= s.last_value + 1 and (t.ended > clock_timestamp() - $1::interval) is not true),
        coalesce((select leat_core.log_is_held((f.part).high) from firsts f where f.compacted), true)`
 
-// dropSome runs one compaction, which removes unneeded events from expired partitions. If check is set and only
+// compactOnce runs one compaction, which removes unneeded events from expired partitions. If check is set and only
 // unverified archive files prevent that, it has them verified first.
-func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) {
+func (r *Retention) compactOnce(ctx context.Context, check bool) (Position, error) {
 	var expired bool
 	next := &logStateOptions{digests: 2 * compactionPartitions}
-	if err := r.Store.pool.QueryRow(ctx, dueSQL, r.Age).Scan(&expired, &next.held); err != nil || (!expired && next.held) {
+	if err := r.Store.pool.QueryRow(ctx, dueSQL, r.Age).Scan(&expired, &next.oldestPinned); err != nil || (!expired && next.oldestPinned) {
 		return 0, FromPg(err)
 	}
 	state, err := r.Store.logState(ctx, r, next, false)
@@ -275,7 +275,7 @@ func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) 
 			if _, err := r.Store.ArchiveChecker.Check(ctx); err != nil {
 				return 0, err
 			}
-			return r.dropSome(ctx, false)
+			return r.compactOnce(ctx, false)
 		}
 	}
 	if n == 0 || err != nil {
@@ -388,7 +388,7 @@ func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartitio
 		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.next.To)
 	}
 	if err == nil {
-		err = r.Store.inLog(ctx, func(tx pgx.Tx) error { return c.run(ctx, tx) })
+		err = r.Store.withIndexScans(ctx, func(tx pgx.Tx) error { return c.run(ctx, tx) })
 	}
 	switch {
 	case errors.Is(err, errUnchecked):

@@ -84,7 +84,7 @@ func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *Seal, err er
 
 func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *Seal, busy bool, err error) {
 	var ours bool
-	err = s.inLog(ctx, func(tx pgx.Tx) error {
+	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, trySealSQL).Scan(&ours); err != nil || !ours {
 			return err
 		}
@@ -145,7 +145,7 @@ func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
 	if err := digestBlocks(s, logRows(ctx, tx), g.add, high); err != nil {
 		return err
 	}
-	err = g.end(ctx, tx, s.To)
+	err = g.closeSegment(ctx, tx, s.To)
 	s.Size, s.Root = g.segment.Size, g.segment.Root
 	s.Digest = sealDigest(s)
 	return err
@@ -160,8 +160,8 @@ func logRows(ctx context.Context, tx pgx.Tx) rowSource {
 	}
 }
 
-// unsalted returns a function that hashes an event into a block as earlier releases did, without salts.
-func unsalted(erased erasures, format1 bool) func(*blockHasher, [][]byte) {
+// unsaltedHasher returns a function that hashes an event into a block as earlier releases did, without salts.
+func unsaltedHasher(erased erasures, format1 bool) func(*blockHasher, [][]byte) {
 	if format1 {
 		return (*blockHasher).addFormat1
 	}
@@ -188,7 +188,7 @@ func digestBlocks(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), hig
 		if to = last; b.events < blockEvents {
 			to = high
 		}
-		s.Blocks = append(s.Blocks, b.end(to))
+		s.Blocks = append(s.Blocks, b.finishBlock(to))
 		if s.To = to; s.Events >= sealEvents || b.bytes >= sealBytes {
 			break
 		}
@@ -207,7 +207,7 @@ func (s *Store) LastSeal(ctx context.Context) (*Seal, time.Time, error) {
 		at    time.Time
 		data  []byte
 	)
-	err := s.inLog(ctx, func(tx pgx.Tx) error { return tx.QueryRow(ctx, lastSealSQL).Scan(&event, &at, &data) })
+	err := s.withIndexScans(ctx, func(tx pgx.Tx) error { return tx.QueryRow(ctx, lastSealSQL).Scan(&event, &at, &data) })
 	if errors.Is(err, pgx.ErrNoRows) {
 		return nil, time.Time{}, nil
 	}

@@ -137,7 +137,7 @@ func (g *treeAppender) add(b *blockHasher, row [][]byte) {
 	b.addLeaf(row, g.segment.Append(e))
 }
 
-func (g *treeAppender) end(ctx context.Context, tx pgx.Tx, to Position) error {
+func (g *treeAppender) closeSegment(ctx context.Context, tx pgx.Tx, to Position) error {
 	if err := g.segment.Close(to); err != nil {
 		return err
 	}
@@ -262,7 +262,7 @@ func (s *Store) ExportSegments(ctx context.Context, after, to Position) (page []
 		return nil, err
 	}
 	page = []json.RawMessage{}
-	err = s.inLog(ctx, func(tx pgx.Tx) error {
+	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		list, err := queryStored(ctx, tx, segmentsSQL, after, to, true, segmentPage)
 		for i := 0; err == nil && i < len(list); i++ {
 			var text []byte

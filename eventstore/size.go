@@ -55,7 +55,7 @@ func (s *Store) Size(ctx context.Context) (size LogSize, err error) {
 	if size.Database, err = s.DatabaseSize(ctx); err != nil {
 		return size, err
 	}
-	err = s.inLog(ctx, func(tx pgx.Tx) error {
+	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		rows, err := tx.Query(ctx, logSizeSQL)
 		if err != nil {
 			return err

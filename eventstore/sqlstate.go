@@ -28,8 +28,8 @@ const (
 	retryNoPartition = 1 * time.Second
 )
 
-// raised has the SQLSTATEs that Leat's own functions raise.
-var raised = map[string]Code{
+// codeBySQLState has the SQLSTATEs that Leat's own functions raise.
+var codeBySQLState = map[string]Code{
 	"LE001": ViewsRebuilding,
 	"LE002": ChannelNotFound,
 	"LE003": InvalidField,
@@ -91,7 +91,7 @@ func FromPg(err error) error {
 }
 
 func fromState(pg *pgconn.PgError, err error) error {
-	if code, ok := raised[pg.Code]; ok {
+	if code, ok := codeBySQLState[pg.Code]; ok {
 		e := &Error{Code: code, Message: pg.Message, Field: pg.ColumnName, Index: -1, Cause: err}
 		if i, bad := strconv.Atoi(pg.ConstraintName); bad == nil {
 			e.Index = i

@@ -37,9 +37,9 @@ type Store struct {
 	gaps atomic.Pointer[string] // the log ranges found missing at the last check for manually dropped partitions
 
 	durable, replicated atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
-	pruned              atomic.Int64 // where the log began at the last pruneHistory
+	prunedTo            atomic.Int64 // where the log began at the last pruneHistory
 	restoreMarker       atomic.Pointer[restoreMarker]
-	signed              atomic.Pointer[evidence.Checkpoint] // the last checkpoint that was signed
+	lastSigned          atomic.Pointer[evidence.Checkpoint] // the last checkpoint that was signed
 }
 
 // New makes a Store for a migrated database.
@@ -58,8 +58,8 @@ select set_config('enable_seqscan', 'off', true),
        set_config('jit', 'off', true),
        set_config('client_encoding', 'UTF8', true)`
 
-// inLog runs the callback in a transaction whose planner settings force index scans, for reading events.
-func (s *Store) inLog(ctx context.Context, do func(tx pgx.Tx) error) error {
+// withIndexScans runs the callback in a transaction whose planner settings force index scans, for reading events.
+func (s *Store) withIndexScans(ctx context.Context, do func(tx pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
 			return err
@@ -125,7 +125,7 @@ func (s *Store) Settle(ctx context.Context, to Position, older time.Time, timeou
 		case len(next) == 0, !older.IsZero() && next[0].After(older.Add(ClockSlack)):
 			return settled, nil
 		case time.Since(began) >= timeout:
-			return settled, s.heldBack(ctx, settled, to)
+			return settled, s.openAppendError(ctx, settled, to)
 		}
 		if !supervise.Sleep(ctx, pause) {
 			return settled, ctx.Err()
@@ -133,7 +133,7 @@ func (s *Store) Settle(ctx context.Context, to Position, older time.Time, timeou
 	}
 }
 
-func (s *Store) heldBack(ctx context.Context, settled, to Position) error {
+func (s *Store) openAppendError(ctx context.Context, settled, to Position) error {
 	holder, err := s.OpenAppend(ctx, to)
 	if err != nil {
 		return err

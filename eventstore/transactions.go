@@ -51,7 +51,7 @@ order by s.tile`
 // the log. It leaves out those whose events all have the same time, which identifies them.
 // Neighbouring spans are merged so that there are at most 1,000.
 func (s *Store) Transactions(ctx context.Context, from, to Position) (spans [][2]Position, err error) {
-	err = s.inLog(ctx, func(tx pgx.Tx) error {
+	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		rows, err := tx.Query(ctx, transactionsSQL, from, to)
 		if err != nil {
 			return err

@@ -119,7 +119,7 @@ func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, 
 	}
 	for len(seals) > 0 && p.Events < pageEvents && p.Bytes < pageBytes {
 		n, events := 1, seals[0].Events
-		for n < len(seals) && events < sealEvents && seals[n].From == seals[n-1].To+1 && spans.of(seals[n].To) == spans.of(seals[0].To) {
+		for n < len(seals) && events < sealEvents && seals[n].From == seals[n-1].To+1 && spans.indexOf(seals[n].To) == spans.indexOf(seals[0].To) {
 			events += seals[n].Events
 			n++
 		}
@@ -180,7 +180,7 @@ func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
 		fault.Detail = fmt.Sprintf("a second seal of positions up to %d", min(last.To, s.To))
 	case s.Algorithm != sealAlgorithm && s.Algorithm != unsaltedAlgorithm:
 		fault.Detail = fmt.Sprintf("the algorithm %q is not known", s.Algorithm)
-	case s.Position <= s.To || !isWhole(s):
+	case s.Position <= s.To || !isConsistentSeal(s):
 		fault.Detail = "the blocks of the seal do not add up to its range and events"
 	case sealDigest(s) != s.Digest:
 		fault.Detail = "the seal's digest does not match its content"
@@ -205,8 +205,8 @@ func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
 
 func sealPoint(s Seal) ChainPoint { return ChainPoint{To: s.To, Digest: s.Digest, Seal: s.Position} }
 
-// isWhole reports whether a seal's blocks are in order, and together match its position range and event count.
-func isWhole(s *Seal) bool {
+// isConsistentSeal reports whether a seal's blocks are in order, and together match its position range and event count.
+func isConsistentSeal(s *Seal) bool {
 	events, to := int64(0), s.From-1
 	for _, b := range s.Blocks {
 		if b.Events < 0 || b.To < to {
@@ -225,7 +225,7 @@ func (p *chainCheck) fault(f ChainFault) { p.Faults = append(p.Faults, f) }
 func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []sealedBlock) (found []Block, err error) {
 	var b blockHasher
 	next := func() {
-		found = append(found, b.end(pending[0].To))
+		found = append(found, b.finishBlock(pending[0].To))
 		p.compare(pending[0], found[len(found)-1])
 		pending = pending[1:]
 	}
@@ -326,8 +326,8 @@ func readSpans(ctx context.Context, tx pgx.Tx, after Position) (spans, error) {
 	return pgx.CollectRows(rows, pgx.RowTo[Position])
 }
 
-// of returns the index of the span that contains a position.
-func (s spans) of(p Position) int {
+// indexOf returns the index of the span that contains a position.
+func (s spans) indexOf(p Position) int {
 	i, _ := slices.BinarySearch(s, p)
 	return i
 }

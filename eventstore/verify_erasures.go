@@ -16,7 +16,7 @@ func (p *chainCheck) checkClaims(ctx context.Context, tx pgx.Tx, claims []tree.C
 		return nil
 	}
 	var known tree.Erasures
-	renewed, err := readRenewal(ctx, tx)
+	renewed, err := readResealExemption(ctx, tx)
 	if err != nil {
 		return err
 	}
@@ -25,7 +25,7 @@ func (p *chainCheck) checkClaims(ctx context.Context, tx pgx.Tx, claims []tree.C
 		if i == 0 || claims[i-1].Position != c.Position {
 			p.Erased++
 		}
-		if renewed.covers(c) {
+		if renewed.appliesTo(c) {
 			continue
 		}
 		erasure, err := findErasure(ctx, tx, &known, c)
@@ -47,16 +47,16 @@ func (p *chainCheck) noteErasure(event Position) {
 	}
 }
 
-// renewal identifies the log.resealed events (records of erased fields) that are valid without a message.erased event
+// resealExemption identifies the log.resealed events (records of erased fields) that are valid without a message.erased event
 // in the log. Retention and restores verify such records and append them again, but may drop the erasure events.
-type renewal struct {
-	restored Position // the last log.restored event
-	dropped  Position // the end of the compacted partitions
-	carried  Position // the first log.sealed event after retention's log.dropped and log.resealed events
+type resealExemption struct {
+	lastRestore        Position // the last log.restored event
+	compactedEnd       Position // the end of the compacted partitions
+	firstSealAfterDrop Position // the first log.sealed event after retention's log.dropped and log.resealed events
 }
 
-func (r *renewal) covers(c *tree.Claim) bool {
-	return c.Event < r.restored || c.Position <= r.dropped && c.Event < r.carried
+func (r *resealExemption) appliesTo(c *tree.Claim) bool {
+	return c.Event < r.lastRestore || c.Position <= r.compactedEnd && c.Event < r.firstSealAfterDrop
 }
 
 const lastRestoreSQL = `-- eventstore.lastRestore
@@ -64,8 +64,8 @@ select case
     when exists (select from leat.archive_restore) then $1::bigint
     else coalesce((select e.position from leat.home h, leat_core.event(h.restored) e where e.kind = 'log.restored'), 0) end`
 
-func readRenewal(ctx context.Context, tx pgx.Tx) (r renewal, err error) {
-	if err := tx.QueryRow(ctx, lastRestoreSQL, endOfLog).Scan(&r.restored); err != nil {
+func readResealExemption(ctx context.Context, tx pgx.Tx) (r resealExemption, err error) {
+	if err := tx.QueryRow(ctx, lastRestoreSQL, endOfLog).Scan(&r.lastRestore); err != nil {
 		return r, err
 	}
 	dropped, err := readDropped(ctx, tx, nil)
@@ -73,7 +73,7 @@ func readRenewal(ctx context.Context, tx pgx.Tx) (r renewal, err error) {
 		return r, err
 	}
 	seal, err := sealOf(ctx, tx, dropped.event)
-	r.dropped, r.carried = dropped.To, cmp.Or(seal.Position, endOfLog)
+	r.compactedEnd, r.firstSealAfterDrop = dropped.To, cmp.Or(seal.Position, endOfLog)
 	return r, err
 }
 

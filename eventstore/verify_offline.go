@@ -96,12 +96,12 @@ func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Posi
 		if leaf, inTree := leaves[Position(decodeInteger(row[positionColumn]))]; inTree {
 			b.addLeaf(row, tlog.Hash(leaf))
 		} else if c.intact(row) {
-			unsalted(c.erased, false)(&b, row)
+			unsaltedHasher(c.erased, false)(&b, row)
 		} else {
 			return false
 		}
 	}
-	return b.end(block.To) == block
+	return b.finishBlock(block.To) == block
 }
 
 // Matches reports whether event rows hash to the digest of a seal that Link returned. Seals must be checked in order.
@@ -109,7 +109,7 @@ func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Posi
 func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, guessed []GuessedChannel) bool {
 	s := &c.search
 	if s.ids == nil {
-		s.guessed, s.ids = guessed, map[ChannelID]ChannelID{}
+		s.guessedChannels, s.ids = guessed, map[ChannelID]ChannelID{}
 		for _, g := range guessed {
 			s.ids[g.ID] = g.ID
 		}
@@ -125,7 +125,7 @@ func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, gues
 	}
 	first := sort.Search(len(guessed), func(i int) bool { return guessed[i].First >= seal.From })
 	end := sort.Search(len(guessed), func(i int) bool { return guessed[i].First > seal.To })
-	for gaps, widest := range widestGaps {
+	for gaps, widest := range maxSkippedIDsPerGap {
 		for _, s.format1 = range []bool{false, true} {
 			if s.try(first, end, gaps, widest) {
 				return true

@@ -55,7 +55,7 @@ func eachRoot(ctx context.Context, tx pgx.Tx, from, to Position, visit func(s *t
 	return err
 }
 
-const unlinked = "this part of the Merkle tree is missing, or does not continue the tree"
+const brokenTreeReason = "this part of the Merkle tree is missing, or does not continue the tree"
 
 // verifyRoots checks that consecutive hash chain seals match the Merkle tree segments for their ranges, and that each
 // segment extends the tree before it. This ensures that the last seal's root covers all earlier ones.
@@ -76,7 +76,7 @@ func (p *chainCheck) verifyRoots(ctx context.Context, tx pgx.Tx, seals []Seal) e
 	})
 	for _, seal := range seals {
 		if waiting[seal.To] != nil {
-			p.fault(ChainFault{Kind: FaultSeal, From: seal.From, To: seal.To, Seal: seal.Position, Detail: unlinked})
+			p.fault(ChainFault{Kind: FaultSeal, From: seal.From, To: seal.To, Seal: seal.Position, Detail: brokenTreeReason})
 		}
 	}
 	return err
@@ -90,7 +90,7 @@ func (p *chainCheck) verifyKeptBlock(ctx context.Context, tx pgx.Tx, block seale
 	}
 	return eachRoot(ctx, tx, block.from, block.To, func(s *tree.Stored, linked bool) {
 		if !linked {
-			p.fault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: block.seal, Detail: unlinked})
+			p.fault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: block.seal, Detail: brokenTreeReason})
 		}
 	})
 }

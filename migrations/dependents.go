@@ -29,9 +29,9 @@ select p.oid,
 from pg_proc p
 where format('%s.%s', p.pronamespace::regnamespace, p.proname) = any ($1) and p.oid::regprocedure::text <> all ($2)`
 
-// setAside renames the functions that cannot be dropped because other objects depend on them, so that the SQL files can
+// renamePinnedFunctions renames the functions that cannot be dropped because other objects depend on them, so that the SQL files can
 // create new ones under the same names.
-func setAside(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]pinnedFunction, error) {
+func renamePinnedFunctions(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]pinnedFunction, error) {
 	var names []string
 	for _, f := range files {
 		for _, match := range createFunctionPattern.FindAllStringSubmatch(f.text, -1) {

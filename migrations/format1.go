@@ -49,7 +49,7 @@ func (u *upgrade) convertFormat1(ctx context.Context) error {
 	if err := u.exec(ctx, "convert the tables of format 1", format1BeforeSQL); err != nil {
 		return err
 	}
-	for _, m := range u.want.upTo(format2.version) {
+	for _, m := range u.target.migrationsUpTo(format2.version) {
 		var script strings.Builder
 		for _, statement := range statementPattern.FindAllString(m.text, -1) {
 			if !emptyLogPattern.MatchString(statement) {

@@ -126,7 +126,7 @@ func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 			applications = append(applications, f.Signature)
 		}
 	}
-	aside, err := setAside(ctx, tx, want.functions, applications)
+	aside, err := renamePinnedFunctions(ctx, tx, want.functions, applications)
 	if err != nil {
 		return err
 	}

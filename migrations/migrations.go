@@ -68,7 +68,7 @@ func run(ctx context.Context, u upgrade, numbered fs.FS, functions []fs.FS) (Res
 		if res.Owner != "" {
 			return res, nil // a non-owner keeps the installed functions, which brokers of both versions can use
 		}
-		u.want, u.result = want, &res
+		u.target, u.result = want, &res
 		if err := u.run(ctx); err != nil {
 			return res, err
 		}

@@ -40,7 +40,7 @@ func readPlan(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions
 	if plan.Result, err = withRights(ctx, pool, result); err != nil {
 		return plan, err
 	}
-	pending := want.after(have.version)
+	pending := want.migrationsAfter(have.version)
 	if have.locksTables(pending) {
 		if err := pool.QueryRow(ctx, lockedTablesSQL).Scan(&plan.Locks); err != nil {
 			return plan, fmt.Errorf("list the tables: %w", err)

@@ -96,7 +96,7 @@ func (t *target) compare(version int64, checksums map[int64]string) error {
 	if version > t.version {
 		return &NewerError{Database: version, Binary: t.version}
 	}
-	applied := t.upTo(version)
+	applied := t.migrationsUpTo(version)
 	for _, m := range applied {
 		if checksums[m.version] != m.checksum() {
 			return &UnknownSchemaError{version, "migration " + m.name + " was skipped, or applied with another text"}

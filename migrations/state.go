@@ -133,16 +133,18 @@ type target struct {
 	functions  []sqlFile
 }
 
-// upTo returns the migrations that a database of this version has.
-func (t *target) upTo(version int64) []migration {
+// migrationsUpTo returns the migrations that a database of this version has.
+func (t *target) migrationsUpTo(version int64) []migration {
 	if i := slices.IndexFunc(t.migrations, func(m migration) bool { return m.version > version }); i >= 0 {
 		return t.migrations[:i]
 	}
 	return t.migrations
 }
 
-// after returns the migrations that a database of this version lacks.
-func (t *target) after(version int64) []migration { return t.migrations[len(t.upTo(version)):] }
+// migrationsAfter returns the migrations that a database of this version lacks.
+func (t *target) migrationsAfter(version int64) []migration {
+	return t.migrations[len(t.migrationsUpTo(version)):]
+}
 
 // migration is a numbered file.
 type migration struct {

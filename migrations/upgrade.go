@@ -21,12 +21,12 @@ type upgrade struct {
 	pool   *pgxpool.Pool
 	logger *slog.Logger
 	check  func(context.Context, pgx.Tx) error // the caller's check, as passed to UpgradeIf; may be nil
-	want   target
+	target target
 	result *Result
 
 	// The current transaction, and the state that it found under the migration lock.
-	tx   pgx.Tx
-	have databaseState
+	tx      pgx.Tx
+	current databaseState
 }
 
 // run changes tables and functions in one transaction. Only new enum values are committed before
@@ -89,7 +89,7 @@ func (u *upgrade) runLocked(ctx context.Context, phase func(context.Context) err
 		return err
 	}
 	defer rollback(ctx, u.tx)
-	if u.have, err = identify(ctx, u.tx, &u.want); err != nil || u.have.state == u.want.state {
+	if u.current, err = identify(ctx, u.tx, &u.target); err != nil || u.current.state == u.target.state {
 		return err
 	}
 	if _, err := u.tx.Exec(ctx, upgradeSettingsSQL); err != nil {
@@ -104,18 +104,18 @@ func (u *upgrade) runLocked(ctx context.Context, phase func(context.Context) err
 var addValuePattern = regexp.MustCompile(`(?m)^(alter type \S+ add value) (?:if not exists )?([^;]+;)`)
 
 func (u *upgrade) addEnumValues(ctx context.Context) error {
-	pending := u.want.after(u.have.version)
+	pending := u.target.migrationsAfter(u.current.version)
 	first := slices.IndexFunc(pending, func(m migration) bool { return addValuePattern.MatchString(m.text) })
 	if first < 0 {
 		return nil
 	}
-	if u.have.version == 0 { // the enum does not exist yet
+	if u.current.version == 0 { // the enum does not exist yet
 		if err := u.apply(ctx, pending[:first]); err != nil {
 			return err
 		}
 	}
 	var statements []string
-	if u.have.format == format1 {
+	if u.current.format == format1 {
 		statements = format1Kinds()
 	}
 	for _, m := range pending {
@@ -155,8 +155,8 @@ func (u *upgrade) lockTables(ctx context.Context) error {
 }
 
 func (u *upgrade) change(ctx context.Context) error {
-	pending := u.want.after(u.have.version)
-	if u.have.locksTables(pending) {
+	pending := u.target.migrationsAfter(u.current.version)
+	if u.current.locksTables(pending) {
 		if err := u.lockTables(ctx); err != nil {
 			return err
 		}
@@ -164,11 +164,11 @@ func (u *upgrade) change(ctx context.Context) error {
 	if err := u.apply(ctx, pending); err != nil {
 		return err
 	}
-	if err := u.step(ctx, "replace functions", func() error { return replaceFunctions(ctx, u.tx, u.want) }); err != nil {
+	if err := u.step(ctx, "replace functions", func() error { return replaceFunctions(ctx, u.tx, u.target) }); err != nil {
 		return err
 	}
 	u.result.Functions = true
-	if !u.have.inUse() {
+	if !u.current.inUse() {
 		return nil
 	}
 	if err := u.finish(ctx, pending); err != nil || u.check == nil {
@@ -202,18 +202,18 @@ update leat.sql_functions set signatures = regexp_split_to_array($1, '\r?\n')`
 
 // apply applies migrations, and records their checksums and those of all earlier ones.
 func (u *upgrade) apply(ctx context.Context, pending []migration) error {
-	if len(pending) == 0 && u.have.version > 0 {
+	if len(pending) == 0 && u.current.version > 0 {
 		return nil
 	}
 	if err := u.exec(ctx, "create schema leat", bootstrapSQL); err != nil {
 		return err
 	}
-	if u.have.format != nil {
-		if _, err := u.tx.Exec(ctx, recordSignaturesSQL, u.have.format.functions); err != nil {
+	if u.current.format != nil {
+		if _, err := u.tx.Exec(ctx, recordSignaturesSQL, u.current.format.functions); err != nil {
 			return err
 		}
 	}
-	if u.have.format == format1 {
+	if u.current.format == format1 {
 		if err := u.convertFormat1(ctx); err != nil {
 			return err
 		}
@@ -225,7 +225,7 @@ func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 		}
 		u.result.Applied, last = append(u.result.Applied, m.name), m.version
 	}
-	for _, m := range u.want.upTo(last) {
+	for _, m := range u.target.migrationsUpTo(last) {
 		if _, err := u.tx.Exec(ctx, recordMigrationSQL, m.version, m.checksum()); err != nil {
 			return fmt.Errorf("record migration %s: %w", m.name, err)
 		}
@@ -248,7 +248,7 @@ func (u *upgrade) finish(ctx context.Context, applied []migration) error {
 			return err
 		}
 	}
-	if u.have.format == format1 {
+	if u.current.format == format1 {
 		return u.exec(ctx, "rebuild the queues from the log", finishFormat1SQL)
 	}
 	return nil

@@ -104,7 +104,7 @@ language sql stable as $$
 $$;
 
 -- Reports whether a value from the amqp-values header, which keeps the original form of values such as byte strings,
--- can be another encoding of the given header value. It mirrors standsFor in package matching.
+-- can be another encoding of the given header value. It mirrors isEncodingOf in package matching.
 create function leat_core.stands_for(other jsonb, header jsonb) returns boolean
 language sql stable as $$
     select jsonb_typeof(header) = 'string' and (jsonb_typeof(other) <> 'string'

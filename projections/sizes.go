@@ -16,12 +16,12 @@ const recountInterval = 24 * time.Hour
 // sizeChecks remembers which queues need no recount. A size goes wrong only through a transaction that is
 // open while its queue gets a limit. So a queue is recounted until those transactions have ended.
 type sizeChecks struct {
-	mu  sync.Mutex
-	all time.Time // when all queues were last recounted
-	// Log positions that track the recounts. Channel changes up to "done" need no further recount. "seen" is its next
-	// value, which takes effect after a recount that started once all transactions writing positions up to "drawn" had
+	mu              sync.Mutex
+	lastFullRecount time.Time // when all queues were last recounted
+	// Log positions that track the recounts. Channel changes up to recountedTo need no further recount. nextRecountedTo is its next
+	// value, which takes effect after a recount that started once all transactions writing positions up to lastAssigned had
 	// ended.
-	done, seen, drawn eventstore.Position
+	recountedTo, nextRecountedTo, lastAssigned eventstore.Position
 }
 
 const (
@@ -59,9 +59,9 @@ func (v *Views) MendSizes(ctx context.Context) error {
 	var (
 		alone          bool
 		settled, drawn eventstore.Position
-		after          = &c.done
+		after          = &c.recountedTo
 	)
-	if time.Since(c.all) > recountInterval {
+	if time.Since(c.lastFullRecount) > recountInterval {
 		after = nil
 	}
 	err := pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
@@ -82,10 +82,10 @@ func (v *Views) MendSizes(ctx context.Context) error {
 		return err
 	}
 	if after == nil {
-		c.all = time.Now()
+		c.lastFullRecount = time.Now()
 	}
-	if settled >= c.drawn {
-		c.done, c.seen, c.drawn = c.seen, settled, drawn
+	if settled >= c.lastAssigned {
+		c.recountedTo, c.nextRecountedTo, c.lastAssigned = c.nextRecountedTo, settled, drawn
 	}
 	return nil
 }

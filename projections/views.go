@@ -180,7 +180,7 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 		if _, err := v.pool.Exec(ctx, checkCheckpointSQL); err != nil {
 			return 0, fmt.Errorf("verify the checkpoint: %w", err)
 		}
-		if err := v.lose(ctx, wait); err != nil {
+		if err := v.markLost(ctx, wait); err != nil {
 			return 0, fmt.Errorf("give up queue views: %w", err)
 		}
 	}
@@ -233,7 +233,7 @@ func (v *Views) restoreStreams(ctx context.Context, wait time.Duration) error {
 // viewTables are the tables that a rebuild empties.
 var viewTables = []string{"leat.views_alive", "leat.queue_runs", "leat.lanes", "leat.queue_sizes"}
 
-func (v *Views) lose(ctx context.Context, wait time.Duration) error {
+func (v *Views) markLost(ctx context.Context, wait time.Duration) error {
 	return eventstore.Exclusive(ctx, v.pool, wait, viewTables, func(tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, loseSQL)
 		return err

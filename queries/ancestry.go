@@ -13,8 +13,8 @@ import (
 // and positions share one sequence. A transaction allocates the IDs of all its copies before the positions of their
 // events, and other transactions may allocate in between, so the event can come well after the ID.
 const (
-	copyEvents    = 100_000
-	copyPositions = 10_000_000
+	maxCopySearchEvents    = 100_000
+	maxCopySearchPositions = 10_000_000
 )
 
 // maxAncestors limits the length of the path from a message to its origin.
@@ -43,8 +43,8 @@ type beginning struct {
 	archived bool // its event is in the archive
 }
 
-// unsettled reports whether the message is in an exchange or a stream, where messages are never acked.
-func (b *beginning) unsettled() bool { return b.Exchange || b.Offset != nil }
+// isOutsideQueue reports whether the message is in an exchange or a stream, where messages are never acked.
+func (b *beginning) isOutsideQueue() bool { return b.Exchange || b.Offset != nil }
 
 // beginningSQL finds the publish or copy event that created the message m.id. The ID of a copy, unlike that of a
 // published message, is never the position of an event.
@@ -115,11 +115,11 @@ left join lateral leat_core.event(p.routed) r on true
 order by p.up`
 
 func (l liveLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error) {
-	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, []int64{int64(id)}, steps, copyPositions, copyEvents)
+	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, []int64{int64(id)}, steps, maxCopySearchPositions, maxCopySearchEvents)
 }
 
 func (l liveLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error) {
-	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, int64s(ids), 0, copyPositions, copyEvents)
+	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, int64s(ids), 0, maxCopySearchPositions, maxCopySearchEvents)
 }
 
 // ancestry returns a message, the message it was copied from, and so on, up to the origin or the given number of steps.
@@ -145,9 +145,9 @@ func scanBeginning(row pgx.CollectableRow) (b beginning, err error) {
 	return b, err
 }
 
-// planned runs a query with the planner settings of plansSQL, and collects its rows.
-func planned[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
-	return plannedIn(ctx, db, &pgx.Batch{}, scan, sql, args...)
+// queryWithPlanSettings runs a query with the planner settings of plansSQL, and collects its rows.
+func queryWithPlanSettings[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
+	return queryInBatch(ctx, db, &pgx.Batch{}, scan, sql, args...)
 }
 
 // This forces a generic plan, which suits all messages. Planning takes milliseconds, far longer than running the
@@ -163,11 +163,11 @@ select set_config('plan_cache_mode', 'force_custom_plan', true)`
 func plannedOnce[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	batch := &pgx.Batch{}
 	batch.Queue(genericPlanSQL)
-	return plannedIn(ctx, db, batch, scan, sql, args...)
+	return queryInBatch(ctx, db, batch, scan, sql, args...)
 }
 
-// plannedIn runs a query in a batch that already contains further planner settings, and collects its rows.
-func plannedIn[T any](
+// queryInBatch runs a query in a batch that already contains further planner settings, and collects its rows.
+func queryInBatch[T any](
 	ctx context.Context, db batcher, batch *pgx.Batch, scan pgx.RowToFunc[T], sql string, args ...any,
 ) (list []T, err error) {
 	batch.Queue(plansSQL)

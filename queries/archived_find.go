@@ -12,8 +12,8 @@ import (
 // channelNames lists the channels. Without a database it numbers them itself, because archived events have no channel
 // IDs.
 func (a *archivedLog) channelNames(ctx context.Context) (channels []ChannelName, err error) {
-	if a.rest != nil {
-		return a.rest.live.channelNames(ctx)
+	if a.recent != nil {
+		return a.recent.live.channelNames(ctx)
 	}
 	names, err := a.archive.ChannelNames()
 	for i, name := range names {
@@ -49,7 +49,7 @@ func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all positionR
 	if err != nil {
 		return nil, 0, err
 	}
-	low, err = a.archive.LastArrivals(m.channels, f.RoutingKey, all.low, all.high, findEvents, func(e *wire.Event) (bool, error) {
+	low, err = a.archive.LastArrivals(m.channels, f.RoutingKey, all.low, all.high, maxFindEvents, func(e *wire.Event) (bool, error) {
 		more, err := m.hits(ctx, fromWire(e))
 		hits = append(hits, more...)
 		hits = hits[max(0, len(hits)-limit):]
@@ -90,7 +90,7 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 	}
 	d := arrivalDataOf(e)
 	for _, b := range arrivalsOf(e, &d) {
-		if m.RoutingKey != nil && b.RoutingKey != *m.RoutingKey || m.log.rest.erases(b.Origin) {
+		if m.RoutingKey != nil && b.RoutingKey != *m.RoutingKey || m.log.recent.erases(b.Origin) {
 			continue
 		}
 		origin, headers, dedupID := e, e.Headers, d.DedupID
@@ -108,11 +108,11 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 		if m.DedupID != "" && (dedupID == nil || *dedupID != m.DedupID) || !m.Content.inHeaders(headers) || !m.Content.inPayload(origin.Payload) {
 			continue
 		}
-		h := hit{at: e.Position, id: b.ID}
+		h := hit{position: e.Position, id: b.ID}
 		if len(m.words) > 0 {
 			h.metadata = searchableMetadata(&b, dedupID, headers)
 		}
-		if m.words.in(h.metadata, origin.Payload) && !m.repeats(h) {
+		if m.words.in(h.metadata, origin.Payload) && !m.alreadyReturned(h) {
 			hits = append(hits, h)
 		}
 	}
@@ -121,8 +121,8 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 }
 
 func compareHits(a, b hit) int {
-	if a.at != b.at {
-		return int(a.at - b.at)
+	if a.position != b.position {
+		return int(a.position - b.position)
 	}
 	return int(a.id - b.id)
 }

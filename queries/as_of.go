@@ -49,7 +49,7 @@ func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment
 	default:
 		err = q.pool.QueryRow(ctx, timeOfSQL, p).Scan(&m.At)
 		m.Position = p
-		err = errors.Join(err, q.begun(ctx, p))
+		err = errors.Join(err, q.checkPositionRetained(ctx, p))
 	}
 	return m, wrap(err, "find position %d", p)
 }
@@ -78,14 +78,14 @@ func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err err
 		err = q.pool.QueryRow(ctx, lastUntilSQL, end-1, at).Scan(&m.Position)
 	}
 	if err == nil {
-		err = q.begun(ctx, m.Position)
+		err = q.checkPositionRetained(ctx, m.Position)
 	}
 	m.At = at
 	return m, wrap(err, "find a time")
 }
 
-// begun refuses positions before the beginning of the log.
-func (q *Queries) begun(ctx context.Context, p eventstore.Position) error {
+// checkPositionRetained refuses positions before the beginning of the log.
+func (q *Queries) checkPositionRetained(ctx context.Context, p eventstore.Position) error {
 	return q.checkRetained(ctx, p+1)
 }
 
@@ -130,7 +130,7 @@ func (q *Queries) checkHistoryReaches(ctx context.Context, m Moment, channel *ev
 	)
 	// Fail if retention has dropped this position since m was looked up, because then it is not even known which
 	// channels existed.
-	if err := q.begun(ctx, m.Position); err != nil {
+	if err := q.checkPositionRetained(ctx, m.Position); err != nil {
 		return err
 	}
 	if err := q.pool.QueryRow(ctx, reachesSQL, m.Position, channel).Scan(&all); err != nil || all {
@@ -394,7 +394,7 @@ func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) erro
 	}
 	// Check again: if retention dropped this part of the log while the query waited for its turn, the result lacks the
 	// dropped messages.
-	return q.begun(ctx, m.Position)
+	return q.checkPositionRetained(ctx, m.Position)
 }
 
 const trimmedAtSQL = `-- queries.trimmedAt
@@ -409,8 +409,8 @@ func (q *Queries) MessageAsOf(ctx context.Context, id eventstore.MessageID, m Mo
 	return message, wrap(err, "look at message %d as of %d", id, m.Position)
 }
 
-// at clears b.Deleted and b.Trimmed if the channel was deleted, or the message trimmed, only after moment m.
-func (b *beginning) at(ctx context.Context, q *Queries, m Moment) (err error) {
+// rewindTo clears b.Deleted and b.Trimmed if the channel was deleted, or the message trimmed, only after moment m.
+func (b *beginning) rewindTo(ctx context.Context, q *Queries, m Moment) (err error) {
 	if b.Deleted {
 		err = q.pool.QueryRow(ctx, deletedAtSQL, b.ChannelID, m.Position).Scan(&b.Deleted)
 	}

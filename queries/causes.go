@@ -73,9 +73,9 @@ func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete b
 	}, complete, err
 }
 
-// whyBehind tells why the "causes" projection lags: most of the events that it lacks follow an open transaction, which
+// causesLagReason tells why the "causes" projection lags: most of the events that it lacks follow an open transaction, which
 // it cannot pass, or it is slow or stopped.
-func (q *Queries) whyBehind(ctx context.Context) (string, error) {
+func (q *Queries) causesLagReason(ctx context.Context) (string, error) {
 	var indexed eventstore.Position
 	settled, drawn, _, err := q.now(ctx)
 	if err == nil {
@@ -96,7 +96,7 @@ func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, li
 			return err
 		}
 		if !complete {
-			if why, _ := q.whyBehind(ctx); why == behindTransaction {
+			if why, _ := q.causesLagReason(ctx); why == behindTransaction {
 				return eventstore.NewError(eventstore.Busy, "Not all effects can be found while a transaction that has published is open. leat doctor names it.")
 			}
 			return eventstore.NewError(eventstore.Busy, "The projection causes is too far behind to find all effects. leat projection list shows its lag.")
@@ -144,7 +144,7 @@ func (q *Queries) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (flo
 	if err := checkText("channel", f.Channel); err != nil {
 		return nil, false, err
 	}
-	flows, err = planned(ctx, q.pool, pgx.RowToStructByPos[ObservedFlow], observedFlowsSQL,
+	flows, err = queryWithPlanSettings(ctx, q.pool, pgx.RowToStructByPos[ObservedFlow], observedFlowsSQL,
 		optionalTime(f.Since), int32s(f.Channels), nullIfEmpty(f.Channel), MaxLimit+1)
 	return flows[:min(len(flows), MaxLimit)], len(flows) <= MaxLimit, wrap(err, "list the flows between channels")
 }

@@ -159,12 +159,12 @@ type eventRow struct {
 	actor, data, channel                     borrowedBytes
 	messageIDs, ranges, originIDs            idList
 
-	result       Event
-	deliveryOf   eventstore.Position
-	offsetOf     eventstore.Offset
-	priorityOf   int16
-	keyOf, typed string
-	kinds        map[string]eventstore.Kind
+	result                     Event
+	deliveryValue              eventstore.Position
+	offsetValue                eventstore.Offset
+	priorityValue              int16
+	keyValue, contentTypeValue string
+	kinds                      map[string]eventstore.Kind
 }
 
 // borrowedBytes has bytes of the connection's buffer. They are valid until the next row.
@@ -219,16 +219,16 @@ func (r *eventRow) event() *Event {
 		Channel: reuseString(e.Channel, r.channel),
 	}
 	if r.delivery.Valid {
-		r.deliveryOf = eventstore.Position(r.delivery.Int64)
-		e.Delivery = &r.deliveryOf
+		r.deliveryValue = eventstore.Position(r.delivery.Int64)
+		e.Delivery = &r.deliveryValue
 	}
 	if r.offset.Valid {
-		r.offsetOf = eventstore.Offset(r.offset.Int64)
-		e.Offset = &r.offsetOf
+		r.offsetValue = eventstore.Offset(r.offset.Int64)
+		e.Offset = &r.offsetValue
 	}
 	if r.priority.Valid {
-		r.priorityOf = int16(r.priority.Int64)
-		e.Priority = &r.priorityOf
+		r.priorityValue = int16(r.priority.Int64)
+		e.Priority = &r.priorityValue
 	}
 	if r.dueAt.Valid {
 		e.DueAt = &r.dueAt.Time
@@ -237,12 +237,12 @@ func (r *eventRow) event() *Event {
 		e.ExpiresAt = &r.expiresAt.Time
 	}
 	if r.key != nil {
-		r.keyOf = reuseString(r.keyOf, r.key)
-		e.RoutingKey = &r.keyOf
+		r.keyValue = reuseString(r.keyValue, r.key)
+		e.RoutingKey = &r.keyValue
 	}
 	if r.contentType != nil {
-		r.typed = reuseString(r.typed, r.contentType)
-		e.ContentType = &r.typed
+		r.contentTypeValue = reuseString(r.contentTypeValue, r.contentType)
+		e.ContentType = &r.contentTypeValue
 	}
 	for i := 0; i+1 < len(r.ranges); i += 2 {
 		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: r.ranges[i], Last: r.ranges[i+1]})

@@ -25,7 +25,7 @@ func (f *family) addCorrections(ctx context.Context, of []*lineageNode, next []b
 		if r.correction == 0 || f.members[r.correction] != nil || r.NextCopies != "" {
 			continue
 		}
-		if len(next) >= f.left {
+		if len(next) >= f.remaining {
 			last := r.ID
 			for _, b := range next {
 				if b.Parent == r.ID {

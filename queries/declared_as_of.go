@@ -41,7 +41,7 @@ var catalogTable = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirro
 // DeclaredIn use the same SQL for the present and the past.
 type pastCatalog struct {
 	pgx.Tx
-	at eventstore.Position
+	position eventstore.Position
 }
 
 func (p pastCatalog) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
@@ -50,5 +50,5 @@ func (p pastCatalog) Query(ctx context.Context, sql string, args ...any) (pgx.Ro
 		tables[m[1]] = fmt.Sprintf("past_%s as materialized (select * from leat_core.catalog_at(null::%s, $%d))", m[1], "leat."+m[1], len(args)+1)
 	}
 	sql = "with " + strings.Join(slices.Sorted(maps.Values(tables)), ",\n") + "\n" + catalogTable.ReplaceAllString(sql, "from past_$1")
-	return p.Tx.Query(ctx, sql, append(args, p.at)...)
+	return p.Tx.Query(ctx, sql, append(args, p.position)...)
 }

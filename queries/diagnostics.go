@@ -289,14 +289,14 @@ func (s *Status) Held(vacuum, log time.Duration) (faults []Fault) {
 		{"log", "projections, exports and republishes wait for its end", s.SettledHolder, log},
 	} {
 		if held.by != nil && held.by.Since != nil && s.Now.Sub(*held.by.Since) > held.timeout {
-			faults = append(faults, Fault{held.check, held.by.String() + " has not ended: " + held.why, end(held.by)})
+			faults = append(faults, Fault{held.check, held.by.String() + " has not ended: " + held.why, endTransactionCommand(held.by)})
 		}
 	}
 	return faults
 }
 
-// end returns the SQL that ends a transaction.
-func end(h *eventstore.Holder) string {
+// endTransactionCommand returns the SQL that ends a transaction.
+func endTransactionCommand(h *eventstore.Holder) string {
 	if h.PID == 0 {
 		return fmt.Sprintf("rollback prepared '%s' -- in the database %s", strings.ReplaceAll(h.Application, "'", "''"), h.Database)
 	}

@@ -59,10 +59,10 @@ func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) 
 	return e
 }
 
-// ended has the kinds of events after which nothing happens to a message.
+// terminalKinds has the kinds of events after which nothing happens to a message.
 //
 // kinds: leaves + message.erased
-var ended = []eventstore.Kind{
+var terminalKinds = []eventstore.Kind{
 	eventstore.MessageAcked, eventstore.MessageExpired, eventstore.MessagePurged, eventstore.MessageDiscarded, eventstore.MessageRedriven,
 	eventstore.MessageErased,
 }
@@ -71,11 +71,11 @@ func (l liveLog) checkHistory(ctx context.Context, b *beginning, events []Event)
 	last := b.Position
 	if n := len(events); n > 0 {
 		last = events[n-1].Position
-		if slices.Contains(ended, events[n-1].Kind) {
+		if slices.Contains(terminalKinds, events[n-1].Kind) {
 			return nil
 		}
 	}
-	if b.unsettled() {
+	if b.isOutsideQueue() {
 		return nil
 	}
 	settled, _, _, err := l.q.now(ctx)

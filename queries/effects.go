@@ -90,7 +90,7 @@ func (c *EffectCounts) open(ctx context.Context) (err error) {
 		return err
 	}
 	if h.Seen < end {
-		if c.Behind, err = c.q.whyBehind(ctx); err != nil {
+		if c.Behind, err = c.q.causesLagReason(ctx); err != nil {
 			return err
 		}
 	}
@@ -129,7 +129,7 @@ func (c *EffectCounts) add(ctx context.Context, ids []eventstore.MessageID) erro
 		if first == end {
 			continue
 		}
-		if err := c.log.each(ctx, []any{&id, &n}, func() { counts[id] += n }, effectCountsSQL, effects[first], effects[end-1], effects[first:end]); err != nil {
+		if err := c.log.forEachRow(ctx, []any{&id, &n}, func() { counts[id] += n }, effectCountsSQL, effects[first], effects[end-1], effects[first:end]); err != nil {
 			return err
 		}
 	}

@@ -96,7 +96,7 @@ func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err err
 // SetReconcileBounds lowers two limits of Reconcile: the messages in one traversal, and the unindexed events that it
 // scans.
 func SetReconcileBounds(size, unindexed int) (restore func()) {
-	oldSize, oldUnindexed := walkSize, unindexedEvents
-	walkSize, unindexedEvents = size, unindexed
-	return func() { walkSize, unindexedEvents = oldSize, oldUnindexed }
+	oldSize, oldUnindexed := maxWalkSize, unindexedEvents
+	maxWalkSize, unindexedEvents = size, unindexed
+	return func() { maxWalkSize, unindexedEvents = oldSize, oldUnindexed }
 }

@@ -13,42 +13,42 @@ import (
 
 // Limits on the size of a lineage result, and on the events read to compute it.
 const (
-	familyDepth   = 100     // maximum generations of copies below the message and its ancestors
-	familyEvents  = 100     // events per message in the result
-	familyWalk    = 20_000  // events read per generation, but at least enough to fill each message's history
-	familyBatches = 100_000 // maximum events scanned to find the histories of one generation of copies
-	familyStep    = 1000    // lower bound of the limit on events scanned per message
+	maxFamilyDepth      = 100     // maximum generations of copies below the message and its ancestors
+	familyEvents        = 100     // events per message in the result
+	eventsPerGeneration = 20_000  // events read per generation, but at least enough to fill each message's history
+	maxCopyScanEvents   = 100_000 // maximum events scanned to find the histories of one generation of copies
+	minScanPerMessage   = 1000    // lower bound of the limit on events scanned per message
 )
 
 // family is a tree of messages that grows generation by generation.
 type family struct {
-	queries *Queries
-	members map[eventstore.MessageID]*lineageNode
-	left    int // how many more messages may be added to the tree
+	queries   *Queries
+	members   map[eventstore.MessageID]*lineageNode
+	remaining int // how many more messages may be added to the tree
 }
 
 // lineageNode is a node of the lineage tree: a message, with links to its copies.
 type lineageNode struct {
 	Member
-	begun  beginning
-	routed []eventstore.Position // events that made copies of the member
-	last   eventstore.Position   // position of the last event read, which may be beyond Events
-	copies []*lineageNode
+	beginning     beginning
+	copyPositions []eventstore.Position // events that made copies of the member
+	lastPosition  eventstore.Position   // position of the last event read, which may be beyond Events
+	copies        []*lineageNode
 
 	correction eventstore.MessageID // the message that replaces this dead letter, or 0
 
-	folded   Message   // the message's state after the events read so far
-	changed  time.Time // when its state changed last
-	failures failureDetails
+	folded    Message   // the message's state after the events read so far
+	changedAt time.Time // when its state changed last
+	failures  failureDetails
 }
 
-// list visits a member and all members below it.
-func (r *lineageNode) list(depth int, visit func(Member)) {
+// walk visits a member and all members below it.
+func (r *lineageNode) walk(depth int, visit func(Member)) {
 	r.Depth = depth
 	visit(r.Member)
 	slices.SortFunc(r.copies, func(a, b *lineageNode) int { return cmp.Compare(a.ID, b.ID) })
 	for _, c := range r.copies {
-		c.list(depth+1, visit)
+		c.walk(depth+1, visit)
 	}
 }
 
@@ -61,8 +61,8 @@ func (f *family) grow(ctx context.Context, first []beginning, after eventstore.M
 		if err := f.readEvents(ctx, entered); err != nil {
 			return err
 		}
-		if depth == familyDepth {
-			f.left = 0
+		if depth == maxFamilyDepth {
+			f.remaining = 0
 		}
 		var err error
 		if generation, err = f.copies(ctx, entered, after); err != nil {
@@ -71,7 +71,7 @@ func (f *family) grow(ctx context.Context, first []beginning, after eventstore.M
 		if generation, err = f.addCorrections(ctx, entered, generation); err != nil {
 			return err
 		}
-		f.left -= len(generation)
+		f.remaining -= len(generation)
 		after = 0
 	}
 	return f.addPauses(ctx)
@@ -80,7 +80,7 @@ func (f *family) grow(ctx context.Context, first []beginning, after eventstore.M
 func (f *family) enter(generation []beginning) []*lineageNode {
 	entered := make([]*lineageNode, len(generation))
 	for i, b := range generation {
-		r := &lineageNode{begun: b, Member: Member{
+		r := &lineageNode{beginning: b, Member: Member{
 			ID: b.ID, OriginID: b.Origin, ParentID: b.Parent, Cause: b.Cause, Channel: b.Channel, RoutingKey: b.RoutingKey,
 		}}
 		entered[i], f.members[b.ID] = r, r
@@ -132,28 +132,28 @@ order by m.n, e.position`
 func (l liveLog) familyEvents(ctx context.Context, list []beginning, limit int) ([]familyEvent, error) {
 	unsettled := make([]bool, len(list))
 	for i := range list {
-		unsettled[i] = list[i].unsettled()
+		unsettled[i] = list[i].isOutsideQueue()
 	}
 	deaths, err := l.q.deaths(ctx, list)
 	if err != nil {
 		return nil, err
 	}
-	ids, channels, _ := places(list)
+	ids, channels, _ := messageParameters(list)
 	return plannedOnce(ctx, l.q.pool, scanFamilyEvent, familyEventsSQL,
-		ids, channels, unsettled, int64s(deaths), max(familyStep, familyBatches/len(list)), limit)
+		ids, channels, unsettled, int64s(deaths), max(minScanPerMessage, maxCopyScanEvents/len(list)), limit)
 }
 
 // readEvents loads the event history of the given messages of a lineage.
 func (f *family) readEvents(ctx context.Context, members []*lineageNode) error {
 	list := make([]beginning, len(members))
 	for i, r := range members {
-		list[i] = r.begun
+		list[i] = r.beginning
 	}
 	known, err := f.queries.readEffects(ctx)
 	if err != nil {
 		return err
 	}
-	limit := max(familyEvents, familyWalk/len(members)) + 1
+	limit := max(familyEvents, eventsPerGeneration/len(members)) + 1
 	rows, err := f.queries.source.familyEvents(ctx, list, limit)
 	if err != nil {
 		return err
@@ -163,7 +163,7 @@ func (f *family) readEvents(ctx context.Context, members []*lineageNode) error {
 		if n < 0 {
 			n = len(rows)
 		}
-		members[rows[0].n-1].take(rows[:n], limit, known)
+		members[rows[0].n-1].buildHistory(rows[:n], limit, known)
 		rows = rows[n:]
 	}
 	return nil
@@ -172,56 +172,56 @@ func (f *family) readEvents(ctx context.Context, members []*lineageNode) error {
 // familyEvent is an event of one message in a lineage. n is that message's 1-based index in the list that was queried.
 type familyEvent struct {
 	Event
-	n   int
-	cut bool // marks where the search stopped; the event does not belong to the member
-	now time.Time
+	n              int
+	marksSearchEnd bool // marks where the search stopped; the event does not belong to the member
+	now            time.Time
 }
 
 func scanFamilyEvent(row pgx.CollectableRow) (e familyEvent, err error) {
-	err = row.Scan(&e.n, &e.cut, &e.now, &e.Position, &e.At, &e.Kind, &e.Delivery, &e.DueAt, &e.ExpiresAt, &e.Priority, &e.Actor,
+	err = row.Scan(&e.n, &e.marksSearchEnd, &e.now, &e.Position, &e.At, &e.Kind, &e.Delivery, &e.DueAt, &e.ExpiresAt, &e.Priority, &e.Actor,
 		&e.Headers, &e.Data)
 	return e, err
 }
 
-// take builds the message's history from its events, which were read with the given limit.
-func (r *lineageNode) take(events []familyEvent, limit int, known effects) {
+// buildHistory builds the message's history from its events, which were read with the given limit.
+func (r *lineageNode) buildHistory(events []familyEvent, limit int, known effects) {
 	now, whole := events[0].now, len(events) < limit
 	for _, e := range events {
-		if e.Kind == eventstore.MessageRouted && !e.cut {
-			r.routed = append(r.routed, e.Position)
+		if e.Kind == eventstore.MessageRouted && !e.marksSearchEnd {
+			r.copyPositions = append(r.copyPositions, e.Position)
 		}
-		if e.Kind == eventstore.MessageRedriven && !e.cut {
+		if e.Kind == eventstore.MessageRedriven && !e.marksSearchEnd {
 			r.correction = correctionOf(e.Data)
 		}
 	}
 	// If the event search stopped early, truncate the history there and mark it incomplete. Anything after that point
 	// is a later republish.
-	if cut := slices.IndexFunc(events, func(e familyEvent) bool { return e.cut }); cut >= 0 {
+	if cut := slices.IndexFunc(events, func(e familyEvent) bool { return e.marksSearchEnd }); cut >= 0 {
 		whole, events = false, events[:cut]
 	} else if !whole {
 		events = events[:limit-1]
 	}
-	m := begun(&r.begun)
+	m := initialMessage(&r.beginning)
 	for _, e := range events {
 		before := m.State
 		if m.apply(&e.Event.Event, known); m.State != before {
-			r.changed = e.At
+			r.changedAt = e.At
 		}
 		if _, moves := known[e.Kind]; moves {
-			r.failures.note(&e.Event.Event)
+			r.failures.applyEvent(&e.Event.Event)
 		}
-		r.last = e.Position
+		r.lastPosition = e.Position
 		if len(r.Events) < familyEvents {
 			e.Channel = r.Channel
 			r.Events = append(r.Events, e.Event)
 		}
 	}
 	if r.folded = m; whole {
-		m.settle(now, r.begun.Deleted)
+		m.applyImplicitChanges(now, r.beginning.Deleted)
 		r.State = m.State
 	}
 	if n := len(r.Events); !whole || n < len(events) {
-		r.NextEvents = cursor(r.begun.ID).String()
+		r.NextEvents = cursor(r.beginning.ID).String()
 		if n > 0 {
 			r.NextEvents = cursor(r.Events[n-1].Position).String()
 		}
@@ -282,7 +282,7 @@ func (f *family) copies(ctx context.Context, of []*lineageNode, after eventstore
 	var parents []eventstore.MessageID
 	var routes []route
 	for _, r := range of {
-		for _, position := range r.routed {
+		for _, position := range r.copyPositions {
 			parents = append(parents, r.ID)
 			routes = append(routes, route{r.ID, position})
 		}
@@ -294,12 +294,12 @@ func (f *family) copies(ctx context.Context, of []*lineageNode, after eventstore
 	for _, r := range of {
 		known = append(known, r.ID)
 	}
-	found, err := f.queries.source.copies(ctx, routes, known, after, f.left+1)
-	if err != nil || len(found) <= f.left {
+	found, err := f.queries.source.copies(ctx, routes, known, after, f.remaining+1)
+	if err != nil || len(found) <= f.remaining {
 		return found, err
 	}
-	missing := found[f.left].Parent
-	found = found[:f.left]
+	missing := found[f.remaining].Parent
+	found = found[:f.remaining]
 	last := map[eventstore.MessageID]eventstore.MessageID{}
 	for _, b := range found {
 		last[b.Parent] = b.ID

@@ -17,13 +17,13 @@ import (
 
 // How much of the log one statement searches. This bounds the age of its snapshot.
 const (
-	findEvents = 50_000
-	findLikely = 256      // candidate events from the key index
-	findBytes  = 64 << 20 // maximum payload bytes that one statement searches
+	maxFindEvents     = 50_000
+	maxFindCandidates = 256      // candidate events from the key index
+	maxFindBytes      = 64 << 20 // maximum payload bytes that one statement searches
 )
 
-// findAge is how far back Find scans by default.
-const findAge = 24 * time.Hour
+// defaultFindAge is how far back Find scans by default.
+const defaultFindAge = 24 * time.Hour
 
 // FindFilter selects messages by their content. Messages must match all fields that are set.
 type FindFilter struct {
@@ -42,8 +42,10 @@ func (f *FindFilter) indexSearch() indexSearch {
 	return indexSearch{f.RoutingKey, f.DedupID, f.Channels}
 }
 
-// repeats reports whether an earlier search has returned a hit.
-func (f *FindFilter) repeats(h hit) bool { return f.BeforeID > 0 && h.at == f.To && h.id >= f.BeforeID }
+// alreadyReturned reports whether an earlier search has returned a hit.
+func (f *FindFilter) alreadyReturned(h hit) bool {
+	return f.BeforeID > 0 && h.position == f.To && h.id >= f.BeforeID
+}
 
 // Content lists values that a message's headers and payload must have. Values are compared as text, so the number 1
 // equals the string "1".
@@ -243,7 +245,7 @@ func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Ti
 			return err
 		})
 	}
-	if since = since.Add(-findAge); first > 0 && firstAt.Before(since) {
+	if since = since.Add(-defaultFindAge); first > 0 && firstAt.Before(since) {
 		f.From = first
 		return firstAt, err
 	}
@@ -301,7 +303,7 @@ func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step
 	step = before
 	step.Messages, step.Searched = nil, low
 	if len(hits) > limit {
-		if step.Searched = hits[limit].at + 1; hits[limit-1].at == hits[limit].at {
+		if step.Searched = hits[limit].position + 1; hits[limit-1].position == hits[limit].position {
 			step.BeforeID = hits[limit-1].id
 		}
 		hits = hits[:limit]
@@ -320,7 +322,7 @@ func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step
 
 // hit is a message that a search has found.
 type hit struct {
-	at            eventstore.Position
+	position      eventstore.Position
 	id            eventstore.MessageID
 	metadata      []byte // searchable text other than the payload, one field per line
 	falsePositive bool   // a false positive: the payload has the text, but not where required
@@ -340,7 +342,7 @@ func (l liveLog) findInRange(ctx context.Context, f *FindFilter, all positionRan
 	p.positionRange = all
 	if s := f.indexSearch(); s.keyed() {
 		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
-			limit = max(limit, findLikely)
+			limit = max(limit, maxFindCandidates)
 		}
 		if p, err = l.q.searchIndex(ctx, s, all, true, limit); err != nil || p.indexed {
 			return p, err
@@ -349,7 +351,7 @@ func (l liveLog) findInRange(ctx context.Context, f *FindFilter, all positionRan
 	if p.positionRange, err = l.q.narrow(ctx, p.positionRange, true); err != nil {
 		return p, err
 	}
-	err = l.q.pool.QueryRow(ctx, findWindowSQL, pgx.QueryExecModeCacheDescribe, p.low, p.high, findEvents, findBytes).Scan(&p.low)
+	err = l.q.pool.QueryRow(ctx, findWindowSQL, pgx.QueryExecModeCacheDescribe, p.low, p.high, maxFindEvents, maxFindBytes).Scan(&p.low)
 	return p, err
 }
 
@@ -375,16 +377,16 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p searchRange) ([]hi
 	}
 	settings := &pgx.Batch{}
 	settings.Queue(customPlanSQL)
-	hits, err := plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h hit, err error) {
+	hits, err := queryInBatch(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h hit, err error) {
 		var about, payload borrowedBytes
-		err = row.Scan(&h.at, &h.id, &about, &payload)
+		err = row.Scan(&h.position, &h.id, &about, &payload)
 		if h.falsePositive = !f.Content.inPayload(payload) || !search.in(about, payload); !h.falsePositive {
 			h.metadata = bytes.Clone(about)
 		}
 		return h, err
 	}, findSQL, within.low, within.high, optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), f.RoutingKey, nullIfEmpty(f.DedupID),
 		names, values, text, part, part != nil && strings.ToUpper(*part) != *part, likely)
-	return slices.DeleteFunc(hits, func(h hit) bool { return h.falsePositive || f.repeats(h) }), err
+	return slices.DeleteFunc(hits, func(h hit) bool { return h.falsePositive || f.alreadyReturned(h) }), err
 }
 
 // inPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.

@@ -77,7 +77,7 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 		}
 		w := newFlowWalk(q, f, after)
 		if flow, err = w.read(ctx, b); err == nil && w.indexLags {
-			flow.Behind, err = q.whyBehind(ctx)
+			flow.Behind, err = q.causesLagReason(ctx)
 		}
 		return err
 	})
@@ -101,7 +101,7 @@ func (q *Queries) flowStart(ctx context.Context, id eventstore.MessageID, allow 
 }
 
 // check applies the default limit, and returns the place after which the page begins.
-func (f *FlowFilter) check() (after flowPlace, err error) {
+func (f *FlowFilter) check() (after flowSortKey, err error) {
 	if f.Scope != "" && !slices.Contains(FlowScopes(), f.Scope) {
 		return after, invalid("scope", "must be all, direct, ancestors or descendants")
 	}
@@ -119,9 +119,9 @@ func (f *FlowFilter) check() (after flowPlace, err error) {
 
 const flowPrefix = "o."
 
-// flowPlace is the sort key of a message in a flow, from near to far. All edges into a message exist from its creation,
+// flowSortKey is the sort key of a message in a flow, from near to far. All edges into a message exist from its creation,
 // so its key is stable while the flow grows, and no page repeats or skips it.
-type flowPlace struct {
+type flowSortKey struct {
 	// Branch 0 holds the requested message and its ancestors, and branch 1 its descendants. Branch 2 holds the other
 	// descendants of its parents, branch 3 those of its grandparents, and so on.
 	branch     int
@@ -129,25 +129,25 @@ type flowPlace struct {
 	id         eventstore.MessageID
 }
 
-func (p flowPlace) follows(other flowPlace) bool {
+func (p flowSortKey) follows(other flowSortKey) bool {
 	return cmp.Or(cmp.Compare(p.branch, other.branch), cmp.Compare(p.generation, other.generation), cmp.Compare(p.id, other.id)) > 0
 }
 
-func (p flowPlace) cursor() string {
+func (p flowSortKey) cursor() string {
 	return keysetCursor{int64(p.id), fmt.Sprintf("%d.%d", p.branch, p.generation)}.cursor(flowPrefix)
 }
 
 func (r *lineageNode) inFlow() FlowMessage {
-	m := FlowMessage{Member: r.Member, CausedBy: r.begun.CausedBy, Attempts: r.folded.Attempts, PublishedAt: r.begun.At}
+	m := FlowMessage{Member: r.Member, CausedBy: r.beginning.CausedBy, Attempts: r.folded.Attempts, PublishedAt: r.beginning.At}
 	if i := slices.IndexFunc(r.Events, func(e Event) bool { return e.Kind == eventstore.MessageDelivered }); i >= 0 {
 		m.DeliveredAt = &r.Events[i].At
 	}
-	if len(r.Events) > 0 && r.Events[0].Position == r.begun.Position {
+	if len(r.Events) > 0 && r.Events[0].Position == r.beginning.Position {
 		m.Publisher = r.Events[0].Actor
 	}
 	switch r.State {
 	case Dead, Acked, Discarded, Purged, Expired, Redriven:
-		m.SettledAt, m.Reason, m.Cancelled = &r.changed, r.folded.Reason, r.folded.Cancelled
+		m.SettledAt, m.Reason, m.Cancelled = &r.changedAt, r.folded.Reason, r.folded.Cancelled
 	default:
 	}
 	return m

@@ -46,7 +46,7 @@ func (a *archivedLog) excerpts(ctx context.Context, list []beginning) ([]excerpt
 	return all, completeExcerpts(ctx, a, list, all)
 }
 
-func (t *twoTiers) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
+func (t *tieredLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
 	all, err := t.liveLog.excerpts(ctx, list)
 	if err != nil {
 		return nil, err

@@ -75,7 +75,7 @@ func (q *Queries) flowProgress(
 		if err != nil {
 			return err
 		}
-		w := newFlowWalk(q, FlowFilter{Scope: FlowDescendants, Limit: flowMessages}, flowPlace{})
+		w := newFlowWalk(q, FlowFilter{Scope: FlowDescendants, Limit: maxFlowMessages}, flowSortKey{})
 		members, err := w.descendants(ctx, start)
 		if err != nil {
 			return err
@@ -94,10 +94,10 @@ func (q *Queries) flowProgress(
 				m.State = r.State
 			}
 			if m.State == Streamed || m.State == Trimmed {
-				streamed = append(streamed, r.begun)
+				streamed = append(streamed, r.beginning)
 			} else if step, open := stepInQueue(&m, t); open {
-				if step.State == Ready && len(ready) < maxExplained {
-					ready[len(progress.Steps)] = &r.begun
+				if step.State == Ready && len(ready) < maxObstacleLookups {
+					ready[len(progress.Steps)] = &r.beginning
 				}
 				progress.Steps = append(progress.Steps, step)
 			}
@@ -117,10 +117,10 @@ func (q *Queries) flowProgress(
 
 // descendants returns a message and all its descendants, in the order of their ids.
 func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*lineageNode, error) {
-	w.begun[start.ID] = start
+	w.beginnings[start.ID] = start
 	line, err := w.ascend(ctx, start.ID)
 	if err == nil {
-		err = w.branchOut(ctx, line)
+		err = w.addDescendants(ctx, line)
 	}
 	if err != nil {
 		return nil, err
@@ -130,14 +130,14 @@ func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*lineag
 
 // failureDetails holds the details of a message's failures and retries, collected from its events.
 type failureDetails struct {
-	failure  string    // why its last attempt failed, or why it was dead-lettered
-	backsOff bool      // the due time is a retry backoff, not set by a publisher, a snooze or an operator
-	due      time.Time // when the retry backoff ends
-	outlived bool      // it was a dead letter until deadLetterRetention removed it
+	failure            string    // why its last attempt failed, or why it was dead-lettered
+	backsOff           bool      // the due time is a retry backoff, not set by a publisher, a snooze or an operator
+	retryAt            time.Time // when the retry backoff ends
+	removedByRetention bool      // it was a dead letter until deadLetterRetention removed it
 }
 
-// note updates the failure details from the message's next event.
-func (t *failureDetails) note(e *eventstore.Event) {
+// applyEvent updates the failure details from the message's next event.
+func (t *failureDetails) applyEvent(e *eventstore.Event) {
 	reason, detail, class := failureOf(e.Data)
 	switch e.Kind {
 	case eventstore.MessageRetried:
@@ -147,15 +147,15 @@ func (t *failureDetails) note(e *eventstore.Event) {
 	case eventstore.MessageDeadLettered:
 		*t = failureDetails{failure: failureText(reason, class, detail)}
 	case eventstore.MessagePurged:
-		t.outlived = reason == "retention"
+		t.removedByRetention = reason == "retention"
 	default: // a change of only the priority keeps the due time
-		t.backsOff = t.backsOff && e.DueAt != nil && e.DueAt.Equal(t.due)
+		t.backsOff = t.backsOff && e.DueAt != nil && e.DueAt.Equal(t.retryAt)
 	}
 }
 
 func (t *failureDetails) backOff(e *eventstore.Event, failure string) {
 	if *t = (failureDetails{failure: failure}); e.DueAt != nil {
-		t.backsOff, t.due = true, *e.DueAt
+		t.backsOff, t.retryAt = true, *e.DueAt
 	}
 }
 
@@ -166,7 +166,7 @@ func failureText(parts ...string) string {
 func stepInQueue(m *Message, t failureDetails) (step FlowStep, open bool) {
 	step = FlowStep{ID: m.ID, Channel: m.Channel, Status: StepPending, State: m.State, Error: t.failure}
 	switch {
-	case m.State == Dead || t.outlived:
+	case m.State == Dead || t.removedByRetention:
 		step.Status = StepFailed
 	case m.State == Delayed && !t.backsOff:
 		step.Status = StepDelayed
@@ -176,8 +176,8 @@ func stepInQueue(m *Message, t failureDetails) (step FlowStep, open bool) {
 	return step, true
 }
 
-// maxExplained is the number of ready messages whose obstacles are looked up. A response lists no more steps than that.
-const maxExplained = 100
+// maxObstacleLookups is the number of ready messages whose obstacles are looked up. A response lists no more steps than that.
+const maxObstacleLookups = 100
 
 // obstaclesSQL finds what keeps ready messages from being delivered: a pause of the queue, or in a FIFO queue the key's
 // first waiting message if that is delayed, or else a message of the key that is in flight.

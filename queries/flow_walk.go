@@ -10,8 +10,8 @@ import (
 
 // Limits on a flow across all its pages, in addition to maxAncestors.
 const (
-	flowMessages    = 10_000
-	flowGenerations = 1000 // generations of descendants, summed over all branches
+	maxFlowMessages    = 10_000
+	maxFlowGenerations = 1000 // generations of descendants, summed over all branches
 )
 
 // flowWalk builds one page of a message's flow: the graph of its causes, its copies and the messages it caused, nearest
@@ -20,11 +20,11 @@ const (
 type flowWalk struct {
 	family
 	filter FlowFilter
-	after  flowPlace
-	page   []flowPlace // this page's messages, plus one extra if there is a next page
+	after  flowSortKey
+	page   []flowSortKey // this page's messages, plus one extra if there is a next page
 
 	found       map[eventstore.MessageID]bool       // messages already placed in the flow
-	begun       map[eventstore.MessageID]*beginning // cache of message lookups; nil for a message that the source lacks
+	beginnings  map[eventstore.MessageID]*beginning // cache of message lookups; nil for a message that the source lacks
 	generations int                                 // number of generations descended so far
 	effectsOf   effectFinder
 	truncated   bool
@@ -32,24 +32,24 @@ type flowWalk struct {
 	exhausted   bool // a limit was reached, so no more descendants are added
 }
 
-func newFlowWalk(q *Queries, f FlowFilter, after flowPlace) *flowWalk {
+func newFlowWalk(q *Queries, f FlowFilter, after flowSortKey) *flowWalk {
 	return &flowWalk{
-		family: family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, left: flowMessages}, filter: f, after: after,
-		found: map[eventstore.MessageID]bool{}, begun: map[eventstore.MessageID]*beginning{},
+		family: family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, remaining: maxFlowMessages}, filter: f, after: after,
+		found: map[eventstore.MessageID]bool{}, beginnings: map[eventstore.MessageID]*beginning{},
 	}
 }
 
 // read returns the page of a message's flow.
 func (w *flowWalk) read(ctx context.Context, start *beginning) (flow Flow, err error) {
-	w.begun[start.ID] = start
+	w.beginnings[start.ID] = start
 	line, err := w.ascend(ctx, start.ID)
-	if err == nil && !w.full() && w.filter.Scope != FlowAncestors {
-		err = w.branchOut(ctx, line)
+	if err == nil && !w.isPageFull() && w.filter.Scope != FlowAncestors {
+		err = w.addDescendants(ctx, line)
 	}
 	if err != nil {
 		return flow, err
 	}
-	if flow.Truncated = w.truncated; w.full() {
+	if flow.Truncated = w.truncated; w.isPageFull() {
 		w.page = w.page[:w.filter.Limit]
 		flow.Next = w.page[len(w.page)-1].cursor()
 	}
@@ -64,7 +64,7 @@ func (w *flowWalk) read(ctx context.Context, start *beginning) (flow Flow, err e
 	}
 	list := make([]beginning, len(members))
 	for i, r := range members {
-		list[i], flow.Messages = r.begun, append(flow.Messages, r.inFlow())
+		list[i], flow.Messages = r.beginning, append(flow.Messages, r.inFlow())
 	}
 	excerpts, err := w.queries.source.excerpts(ctx, list)
 	for i, e := range excerpts {
@@ -73,15 +73,15 @@ func (w *flowWalk) read(ctx context.Context, start *beginning) (flow Flow, err e
 	return flow, err
 }
 
-func (w *flowWalk) full() bool { return len(w.page) > w.filter.Limit }
+func (w *flowWalk) isPageFull() bool { return len(w.page) > w.filter.Limit }
 
 // ascend adds the message and its ancestors, and returns them by generation.
 func (w *flowWalk) ascend(ctx context.Context, id eventstore.MessageID) (line [][]eventstore.MessageID, err error) {
 	for ids := []eventstore.MessageID{id}; len(ids) > 0; {
-		if err := w.add(ctx, flowPlace{generation: len(line)}, ids); err != nil {
+		if err := w.add(ctx, flowSortKey{generation: len(line)}, ids); err != nil {
 			return nil, err
 		}
-		if line = append(line, ids); w.full() || w.filter.Scope == FlowDescendants {
+		if line = append(line, ids); w.isPageFull() || w.filter.Scope == FlowDescendants {
 			break
 		}
 		begun, err := w.begin(ctx, ids)
@@ -93,15 +93,15 @@ func (w *flowWalk) ascend(ctx context.Context, id eventstore.MessageID) (line []
 			parents = append(append(parents, b.Parent), b.CausedBy...)
 		}
 		var cut bool
-		ids, cut = w.newOf(parents, 1+maxAncestors-len(w.found))
+		ids, cut = w.unvisited(parents, 1+maxAncestors-len(w.found))
 		w.truncated = w.truncated || cut
 	}
 	return line, nil
 }
 
-// branchOut adds the requested message's descendants to the flow. If the scope is FlowAll, it then adds the other
+// addDescendants adds the requested message's descendants to the flow. If the scope is FlowAll, it then adds the other
 // descendants of its ancestors, starting with its parents.
-func (w *flowWalk) branchOut(ctx context.Context, line [][]eventstore.MessageID) error {
+func (w *flowWalk) addDescendants(ctx context.Context, line [][]eventstore.MessageID) error {
 	effectsOf, complete, err := w.queries.source.effectIndex(ctx)
 	if err != nil {
 		return err
@@ -119,15 +119,15 @@ func (w *flowWalk) branchOut(ctx context.Context, line [][]eventstore.MessageID)
 
 // descend adds the descendants of the given messages to the flow as one branch, a generation at a time.
 func (w *flowWalk) descend(ctx context.Context, branch int, ids []eventstore.MessageID) (err error) {
-	for at := (flowPlace{branch: branch, generation: 1}); !w.full() && !w.exhausted; at.generation++ {
-		if ids, err = w.children(ctx, ids, w.needed(at)); err != nil {
+	for at := (flowSortKey{branch: branch, generation: 1}); !w.isPageFull() && !w.exhausted; at.generation++ {
+		if ids, err = w.children(ctx, ids, w.rowLimit(at)); err != nil {
 			return err
 		}
-		room := flowMessages - len(w.found)
-		if w.generations == flowGenerations {
+		room := maxFlowMessages - len(w.found)
+		if w.generations == maxFlowGenerations {
 			room = 0
 		}
-		ids, w.exhausted = w.newOf(ids, room)
+		ids, w.exhausted = w.unvisited(ids, room)
 		if w.truncated = w.truncated || w.exhausted; len(ids) == 0 {
 			return nil
 		}
@@ -139,11 +139,11 @@ func (w *flowWalk) descend(ctx context.Context, branch int, ids []eventstore.Mes
 	return nil
 }
 
-// needed returns the row limit for looking up the messages that a generation has caused. It is large enough to fill the
+// rowLimit returns the row limit for looking up the messages that a generation has caused. It is large enough to fill the
 // page or the whole flow, even if the lookup also returns every message found so far.
-func (w *flowWalk) needed(generation flowPlace) int {
+func (w *flowWalk) rowLimit(generation flowSortKey) int {
 	if w.filter.Visible != nil || !generation.follows(w.after) { // fetch the maximum: any number of results may be hidden or belong to earlier pages
-		return flowMessages + 1
+		return maxFlowMessages + 1
 	}
 	return len(w.found) + w.filter.Limit + 1 - len(w.page)
 }
@@ -161,7 +161,7 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 	}
 	children, err := w.effectsOf(ctx, ids, effects) // finds the messages they caused, even if they themselves have left the log
 	for i := range copies {
-		children, w.begun[copies[i].ID] = append(children, copies[i].ID), &copies[i]
+		children, w.beginnings[copies[i].ID] = append(children, copies[i].ID), &copies[i]
 	}
 	for _, r := range members {
 		children = append(children, r.correction)
@@ -171,16 +171,16 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 	return children, err
 }
 
-// newOf returns, in ascending order, the nonzero IDs that are not yet in the flow. The room argument limits their
+// unvisited returns, in ascending order, the nonzero IDs that are not yet in the flow. The room argument limits their
 // number, and cut reports whether any were omitted.
-func (w *flowWalk) newOf(ids []eventstore.MessageID, room int) (_ []eventstore.MessageID, cut bool) {
+func (w *flowWalk) unvisited(ids []eventstore.MessageID, room int) (_ []eventstore.MessageID, cut bool) {
 	slices.Sort(ids)
 	ids = slices.DeleteFunc(slices.Compact(ids), func(id eventstore.MessageID) bool { return id == 0 || w.found[id] })
 	return ids[:min(len(ids), room)], len(ids) > room
 }
 
 // add marks one generation of messages as found, and appends to the page those that sort after the pagination cursor.
-func (w *flowWalk) add(ctx context.Context, at flowPlace, ids []eventstore.MessageID) error {
+func (w *flowWalk) add(ctx context.Context, at flowSortKey, ids []eventstore.MessageID) error {
 	var later []eventstore.MessageID
 	for _, at.id = range ids {
 		if w.found[at.id] = true; at.follows(w.after) {
@@ -188,7 +188,7 @@ func (w *flowWalk) add(ctx context.Context, at flowPlace, ids []eventstore.Messa
 		}
 	}
 	for some := range slices.Chunk(later, DefaultLimit) {
-		if w.full() {
+		if w.isPageFull() {
 			break
 		}
 		visible, err := w.visible(ctx, some)
@@ -220,8 +220,8 @@ func (w *flowWalk) visible(ctx context.Context, ids []eventstore.MessageID) (vis
 func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun []beginning, err error) {
 	var unread []eventstore.MessageID
 	for _, id := range ids {
-		if _, known := w.begun[id]; !known {
-			w.begun[id], unread = nil, append(unread, id)
+		if _, known := w.beginnings[id]; !known {
+			w.beginnings[id], unread = nil, append(unread, id)
 		}
 	}
 	if len(unread) > 0 {
@@ -230,11 +230,11 @@ func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun
 			return nil, err
 		}
 		for i := range read {
-			w.begun[read[i].ID] = &read[i]
+			w.beginnings[read[i].ID] = &read[i]
 		}
 	}
 	for _, id := range ids {
-		if b := w.begun[id]; b != nil {
+		if b := w.beginnings[id]; b != nil {
 			begun = append(begun, *b)
 		}
 	}

@@ -16,7 +16,7 @@ type Event struct {
 	Channel string // "" if the event belongs to no channel
 }
 
-// near divides the search for a message's events. walkSQL scans the channel's events up to this many positions after
+// nearDistance divides the search for a message's events. walkSQL scans the channel's events up to this many positions after
 // the message's ID. lateSQL looks up the later ones in an index.
 const nearDistance = "16384" // distance in log positions from a message's ID; must match the index events_late
 
@@ -272,7 +272,7 @@ func (l liveLog) history(ctx context.Context, b *beginning, after cursor, limit 
 	if err != nil {
 		return nil, err
 	}
-	return plannedOnce(ctx, l.q.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.unsettled(), limit)
+	return plannedOnce(ctx, l.q.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.isOutsideQueue(), limit)
 }
 
 // eachEvent visits the whole history of a message, page by page.
@@ -316,19 +316,19 @@ cross join lateral (
     limit 1
 ) d (position)`
 
-// neverPosition is a sentinel log position, higher than any real one, for an event that has not happened, such as the
+// infinitePosition is a sentinel log position, higher than any real one, for an event that has not happened, such as the
 // dead-lettering of a live message.
-const neverPosition = eventstore.Position(math.MaxInt64)
+const infinitePosition = eventstore.Position(math.MaxInt64)
 
-// deaths returns the position at which each message was dead-lettered, or never. A dead letter's history ends there, so
+// deaths returns the position at which each message was dead-lettered, or infinitePosition. A dead letter's history ends there, so
 // later events need not be searched. This is only an optimization: during a rebuild of the queue views, and on a
 // replica, it returns never for all messages.
 func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstore.Position, error) {
-	ids, channels, list := places(messages)
+	ids, channels, list := messageParameters(messages)
 	for i := range list {
-		list[i] = neverPosition
+		list[i] = infinitePosition
 	}
-	if q.atStandby() {
+	if q.readsReplica() {
 		return list, nil
 	}
 	var (
@@ -352,8 +352,8 @@ func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstor
 	return list, err
 }
 
-// places returns the messages' IDs and channels as statement parameters, and a slice for the results.
-func places(messages []beginning) (ids []int64, channels []int32, list []eventstore.Position) {
+// messageParameters returns the messages' IDs and channels as statement parameters, and a slice for the results.
+func messageParameters(messages []beginning) (ids []int64, channels []int32, list []eventstore.Position) {
 	for _, b := range messages {
 		ids = append(ids, int64(b.ID))
 		channels = append(channels, int32(b.ChannelID))

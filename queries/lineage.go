@@ -97,15 +97,15 @@ func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, afte
 	if after != 0 {
 		depth = len(path) - 1
 	}
-	f := &family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, left: limit}
+	f := &family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, remaining: limit}
 	if err := f.grow(ctx, path[depth:], after); err != nil {
 		return nil, err
 	}
-	f.members[path[depth].ID].list(depth, func(m Member) {
+	f.members[path[depth].ID].walk(depth, func(m Member) {
 		l.Members = append(l.Members, m)
 		l.Truncated = l.Truncated || m.NextCopies != "" || m.NextEvents != ""
 		if m.State == Streamed || m.State == Trimmed {
-			streamed = append(streamed, f.members[m.ID].begun)
+			streamed = append(streamed, f.members[m.ID].beginning)
 		}
 	})
 	return streamed, nil

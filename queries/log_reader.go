@@ -16,10 +16,10 @@ type LogReader struct {
 	queries       *Queries // where the next events are read: the primary or the replica
 	filter        EventsFilter
 	channels      []eventstore.ChannelID
-	left          int                   // how many more events the reader may return
+	eventsLeft    int                   // how many more events the reader may return
 	remaining     positionRange         // positions that are still to be read
 	to            eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
-	held          bool                  // open transactions may hold some events back
+	mayBeHeldBack bool                  // open transactions may hold some events back
 	window        positionRange         // the range of log positions that one filtered query scans
 	candidates    []eventstore.Position // the only events of the window that may match; nil: any
 	indexed       int                   // number of candidate events that the key index has returned so far
@@ -44,16 +44,16 @@ func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 	if err != nil {
 		return nil, err
 	}
-	r := &LogReader{primary: q, queries: q, filter: f, left: f.Limit, rows: firstChunkRows, maxBytes: maxChunkBytes, window: positionRange{1, 0}}
+	r := &LogReader{primary: q, queries: q, filter: f, eventsLeft: f.Limit, rows: firstChunkRows, maxBytes: maxChunkBytes, window: positionRange{1, 0}}
 	if f.Limit == 0 {
-		r.left = math.MaxInt
+		r.eventsLeft = math.MaxInt
 	}
 	if r.remaining, r.to, err = q.positionsFor(ctx, &f, after); err != nil {
 		return nil, wrap(err, "read the log")
 	}
-	r.held = r.remaining.high < r.to && !f.Follow
-	if r.held && f.Backwards {
-		err = r.settle(ctx)
+	r.mayBeHeldBack = r.remaining.high < r.to && !f.Follow
+	if r.mayBeHeldBack && f.Backwards {
+		err = r.awaitOpenTransactions(ctx)
 	} else {
 		err = r.chooseServer(ctx)
 	}
@@ -78,10 +78,12 @@ func (r *LogReader) chooseServer(ctx context.Context) error {
 
 // Done reports whether everything was read, up to the end of the log when ReadLog was called,
 // or up to the limit.
-func (r *LogReader) Done() bool { return (r.remaining.empty() && !r.held) || r.left <= 0 }
+func (r *LogReader) Done() bool {
+	return (r.remaining.empty() && !r.mayBeHeldBack) || r.eventsLeft <= 0
+}
 
-// settle waits for open transactions. After that, the reader can read up to the end.
-func (r *LogReader) settle(ctx context.Context) error {
+// awaitOpenTransactions waits for open transactions. After that, the reader can read up to the end.
+func (r *LogReader) awaitOpenTransactions(ctx context.Context) error {
 	settled, err := r.primary.log.Settle(ctx, r.to, r.filter.Until, r.primary.timeout)
 	if err != nil {
 		return err
@@ -90,13 +92,13 @@ func (r *LogReader) settle(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.remaining.high, r.held = min(settled, durable, r.to), false
+	r.remaining.high, r.mayBeHeldBack = min(settled, durable, r.to), false
 	return r.chooseServer(ctx)
 }
 
 // Complete reports whether no more events can match, even if the log grows.
 func (r *LogReader) Complete() bool {
-	return r.left <= 0 || r.filter.Backwards || (r.filter.To > 0 && r.remaining.low > r.filter.To)
+	return r.eventsLeft <= 0 || r.filter.Backwards || (r.filter.To > 0 && r.remaining.low > r.filter.To)
 }
 
 // Settled returns the upper bound of the reader's range of log positions, which Extend can raise.
@@ -121,23 +123,23 @@ func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) err
 func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 	low := r.remaining.low
 	inOrder := func(e *Event) {
-		r.tellRestore(e.Position, visit)
+		r.emitRestore(e.Position, visit)
 		visit(e)
 	}
-	err := r.readOn(ctx, low, inOrder)
-	if r.queries.failed(ctx, err) { // if the replica fails, resume on the primary after the last event
+	err := r.readMore(ctx, low, inOrder)
+	if r.queries.isReplicaFailure(ctx, err) { // if the replica fails, resume on the primary after the last event
 		r.queries = r.primary
-		err = r.readOn(ctx, low, inOrder)
+		err = r.readMore(ctx, low, inOrder)
 	}
-	r.tellRestore(r.remaining.low, visit)
+	r.emitRestore(r.remaining.low, visit)
 	return wrap(err, "read the log")
 }
 
-// readOn reads the next events, first waiting for open transactions if necessary. The low argument is the position at
+// readMore reads the next events, first waiting for open transactions if necessary. The low argument is the position at
 // which the current call to Next began.
-func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit func(*Event)) (err error) {
+func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit func(*Event)) (err error) {
 	if r.remaining.empty() && !r.Done() {
-		if err := r.settle(ctx); err != nil {
+		if err := r.awaitOpenTransactions(ctx); err != nil {
 			return err
 		}
 	}
@@ -163,12 +165,12 @@ func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 			return err
 		}
 	}
-	limit := min(r.rows, r.left)
+	limit := min(r.rows, r.eventsLeft)
 	c, err := r.read(ctx, limit, visit)
 	if err != nil && c.events == 0 {
 		return err
 	}
-	r.left -= c.events
+	r.eventsLeft -= c.events
 	r.rows = c.next(r.rows)
 	switch {
 	case err != nil || c.truncated || c.events == limit: // there may be more events
@@ -188,7 +190,7 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	p := searchRange{positionRange: r.remaining}
 	if s := (indexSearch{f.RoutingKey, f.DedupID, r.channels}); s.keyed() || (f.Channel != "" && !f.onlyBatches()) {
 		// Fetch more index candidates each time, in case the other conditions reject most of them.
-		if p, err = r.queries.searchIndex(ctx, s, r.remaining, f.Backwards, min(max(r.left, r.indexed), chunkEvents)); err != nil {
+		if p, err = r.queries.searchIndex(ctx, s, r.remaining, f.Backwards, min(max(r.eventsLeft, r.indexed), chunkEvents)); err != nil {
 			return err
 		}
 	}
@@ -266,20 +268,20 @@ func (r *LogReader) nextOfMessage(ctx context.Context, visit func(*Event)) (err 
 	for i := range page {
 		e := &page[i]
 		switch {
-		case e.Position > r.remaining.high || r.left <= 0:
+		case e.Position > r.remaining.high || r.eventsLeft <= 0:
 			next = ""
 		case e.Position < r.remaining.low:
 			r.historyCursor = cursor(e.Position)
 		default:
 			r.historyCursor = cursor(e.Position)
 			if r.filter.matches(e, r.channels) {
-				r.left--
+				r.eventsLeft--
 				r.advanceTo(e.Position)
 				visit(e)
 			}
 		}
 	}
-	if next == "" && r.left > 0 {
+	if next == "" && r.eventsLeft > 0 {
 		r.remaining.low = r.remaining.high + 1
 	}
 	return nil
@@ -289,7 +291,7 @@ func (r *LogReader) nextOfMessage(ctx context.Context, visit func(*Event)) (err 
 // reads all of it and keeps the tail.
 func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) error {
 	var last []Event // the newest events that match
-	keep := min(r.left, MaxLimit)
+	keep := min(r.eventsLeft, MaxLimit)
 	err := r.queries.eachEvent(ctx, r.message, func(e Event) bool {
 		if e.Position >= r.remaining.low && e.Position <= r.remaining.high && r.filter.matches(&e, r.channels) {
 			if last = append(last, e); len(last) > 2*keep {
@@ -306,7 +308,7 @@ func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) er
 	for i := range last {
 		visit(&last[i])
 	}
-	r.left -= len(last)
+	r.eventsLeft -= len(last)
 	if len(last) < keep {
 		r.remaining.high = r.remaining.low - 1
 	} else {
@@ -342,9 +344,9 @@ func (r *LogReader) findRestore(ctx context.Context) error {
 	return err
 }
 
-// tellRestore passes the pending database restore event, if any, to visit once, provided that it precedes the given
+// emitRestore passes the pending database restore event, if any, to visit once, provided that it precedes the given
 // position.
-func (r *LogReader) tellRestore(next eventstore.Position, visit func(*Event)) {
+func (r *LogReader) emitRestore(next eventstore.Position, visit func(*Event)) {
 	if r.restore != nil && r.restore.Position < next {
 		visit(r.restore)
 		r.restore = nil

@@ -72,7 +72,7 @@ func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Mo
 		return Message{}, eventstore.NewError(eventstore.MessageNotFound, "There was no message %d at position %d.", id, asOf.Position)
 	}
 	if asOf != nil {
-		if err := b.at(ctx, q, *asOf); err != nil {
+		if err := b.rewindTo(ctx, q, *asOf); err != nil {
 			return Message{}, err
 		}
 	}
@@ -80,7 +80,7 @@ func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Mo
 	if err != nil {
 		return Message{}, err
 	}
-	m := begun(b)
+	m := initialMessage(b)
 	err = q.eachEvent(ctx, b, func(e Event) bool {
 		if asOf != nil && e.Position > asOf.Position {
 			return false
@@ -98,13 +98,13 @@ func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Mo
 	if asOf != nil {
 		now = asOf.At
 	}
-	m.settle(now, b.Deleted)
+	m.applyImplicitChanges(now, b.Deleted)
 	return m, nil
 }
 
-// settle applies the state changes that are not in a message's own events: it becomes Deleted if its channel was
+// applyImplicitChanges applies the state changes that are not in a message's own events: it becomes Deleted if its channel was
 // deleted while holding it, and Ready if its delay has passed.
-func (m *Message) settle(now time.Time, deleted bool) {
+func (m *Message) applyImplicitChanges(now time.Time, deleted bool) {
 	switch m.State {
 	case Delayed, Ready, InFlight, Dead, Streamed, Trimmed:
 		if deleted {
@@ -116,8 +116,8 @@ func (m *Message) settle(now time.Time, deleted bool) {
 	}
 }
 
-// begun returns a message's initial state, without its content.
-func begun(b *beginning) Message {
+// initialMessage returns a message's initial state, without its content.
+func initialMessage(b *beginning) Message {
 	m := Message{
 		ID:          b.ID,
 		OriginID:    b.Origin,

@@ -42,21 +42,21 @@ func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*Pa
 		if to == 0 {
 			from, to = all.low, all.high
 		}
-		return s.Arrivals([]string{f.Channel}, max(from, last.at), to, func(w *wire.Event) (bool, error) {
+		return s.Arrivals([]string{f.Channel}, max(from, last.position), to, func(w *wire.Event) (bool, error) {
 			e := fromWire(w)
 			d := arrivalDataOf(e)
 			list := arrivalsOf(e, &d)
 			slices.SortFunc(list, func(a, b beginning) int { return cmp.Compare(a.ID, b.ID) })
 			for _, b := range list {
-				if !f.selects(&b) || e.Position == last.at && b.ID <= last.id {
+				if !f.selects(&b) || e.Position == last.position && b.ID <= last.id {
 					continue
 				}
-				m := PastMessage{Message: begun(&b), Position: e.Position}
+				m := PastMessage{Message: initialMessage(&b), Position: e.Position}
 				if _, err := a.content(ctx, &b, &m.Message); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) &&
 					!errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}) { // the origin is in a skipped file, or in a gap of the log
 					return false, err
 				}
-				m.Gone, last = m.Payload == nil, hit{at: e.Position, id: b.ID}
+				m.Gone, last = m.Payload == nil, hit{position: e.Position, id: b.ID}
 				if err := visit(&m); err != nil {
 					return false, err
 				}

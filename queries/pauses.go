@@ -37,7 +37,7 @@ where a.paused <> a.before or (a.paused is not null and a.before is null)
 order by a.position`
 
 func (l liveLog) pauses(ctx context.Context, list []beginning) ([][]pause, error) {
-	_, ids, _ := places(list)
+	_, ids, _ := messageParameters(list)
 	all, err := collect(ctx, l.q.pool, scanPause, pausesSQL, slices.Compact(slices.Sorted(slices.Values(ids))))
 	channels := map[eventstore.ChannelID][]pause{}
 	for _, e := range all {
@@ -55,8 +55,8 @@ func (l liveLog) pauses(ctx context.Context, list []beginning) ([][]pause, error
 func (f *family) addPauses(ctx context.Context) error {
 	var queued []beginning
 	for _, r := range f.members {
-		if !r.begun.unsettled() {
-			queued = append(queued, r.begun)
+		if !r.beginning.isOutsideQueue() {
+			queued = append(queued, r.beginning)
 		}
 	}
 	pauses, err := f.queries.source.pauses(ctx, queued)
@@ -98,7 +98,7 @@ func (r *lineageNode) addPauses(pauses []pause) {
 	switch r.State {
 	case Ready, Delayed, InFlight:
 	default:
-		end = max(begin, r.last)
+		end = max(begin, r.lastPosition)
 	}
 	for i, e := range pauses {
 		lasts := e.reason != "" && (i+1 == len(pauses) || pauses[i+1].Position > begin)

@@ -20,7 +20,7 @@ const (
 	reconcileWindows     = 16        // search statements per page
 	reconcileMessages    = 30_000    // messages checked per page; the last search statement may exceed this
 	reconcileDifferences = 10_000    // differences per page; the last batch may add more
-	reconcileWork        = 1_000_000 // messages visited per page while traversing descendants
+	maxVisitsPerPage     = 1_000_000 // messages visited per page while traversing descendants
 )
 
 // ReconcileFilter selects the messages to check, and says what is expected of them.
@@ -65,7 +65,7 @@ type ReconciledMessage struct {
 // ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
 // they or their descendants stopped.
 type ReconciledApart struct {
-	Reason   string // underWay, dead, expired, cancelled, recalled, withdrawn or undecided
+	Reason   string // inProgress, dead, expired, cancelled, recalled, withdrawn or undecided
 	Channel  string // "" if the reason is undecided
 	Messages int64
 }
@@ -189,7 +189,7 @@ func firstEvent(ctx context.Context, s source, end eventstore.Position) (begin, 
 	case *archivedLog:
 		first, err = s.archive.FirstSince(time.Time{}, s.archive.First, end-1)
 		return s.archive.First, first, err
-	case *twoTiers:
+	case *tieredLog:
 		if live = s.liveLog; s.archived != nil {
 			return firstEvent(ctx, s.archived, end)
 		}
@@ -204,12 +204,12 @@ func firstEvent(ctx context.Context, s source, end eventstore.Position) (begin, 
 // reconciler computes one page.
 type reconciler struct {
 	*ReconcileFilter
-	selects matching.Filter // nil selects all
-	cursor  reconcileCursor
-	tiers   []effectTier // the archive and the live log, in position order
-	nearby  []arrival    // the target channel's messages published within this page's positions, in order
-	work    int
-	page    Reconciliation
+	selects        matching.Filter // nil selects all
+	cursor         reconcileCursor
+	tiers          []effectTier // the archive and the live log, in position order
+	targetArrivals []arrival    // the target channel's messages published within this page's positions, in order
+	work           int
+	page           Reconciliation
 }
 
 func (r *reconciler) run(ctx context.Context, s source) (err error) {
@@ -239,7 +239,7 @@ func (r *reconciler) run(ctx context.Context, s source) (err error) {
 		r.page.Reached, r.page.Next = c.Next-1, c.String()
 	}
 	for _, t := range r.tiers {
-		if err := t.unchanged(ctx); err != nil {
+		if err := t.checkUnchanged(ctx); err != nil {
 			return err
 		}
 	}
@@ -255,7 +255,7 @@ func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) 
 		if err := w.run(ctx, batch); err != nil {
 			return 0, err
 		}
-		if r.work += len(w.nodes); w.full && len(batch) > 1 {
+		if r.work += len(w.nodes); w.truncated && len(batch) > 1 {
 			size = (len(batch) + 3) / 4
 			continue
 		}
@@ -263,7 +263,7 @@ func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) 
 			r.classify(&batch[i], &w.sources[i], w.lastRun(&w.sources[i]))
 		}
 		judged += len(batch)
-		if p := &r.page; r.work >= reconcileWork || len(p.Missing)+len(p.Repeated)+len(p.Late) >= reconcileDifferences {
+		if p := &r.page; r.work >= maxVisitsPerPage || len(p.Missing)+len(p.Repeated)+len(p.Late) >= reconcileDifferences {
 			break
 		}
 	}
@@ -277,33 +277,33 @@ func (r *reconciler) classify(m *arrival, n *effectNode, last lastRun) {
 	p := &r.page
 	p.Messages++
 	tooLong := func(end int64) bool { return r.Within != nil && end-m.at > r.Within.Microseconds() }
-	why := n.excuse(tooLong(r.cursor.Now))
+	why := n.exemption(tooLong(r.cursor.Now))
 	switch {
 	case m.unknown:
-		r.countApart(excuse{rank: undecided})
+		r.countExempt(exemption{rank: undecided})
 	case n.superseded && (last.checked && last.id > n.id || !n.recalled):
-		r.countApart(excuse{recalled, r.Source})
+		r.countExempt(exemption{recalled, r.Source})
 	case len(n.effects) > 1 && !r.AtLeastOne:
 		p.Repeated = append(p.Repeated, differenceOf(m, n))
 	case n.truncated && (len(n.effects) == 0 || !r.AtLeastOne):
-		r.countApart(excuse{rank: undecided})
-	case (n.lapsed || len(n.effects) > 0) && !slices.ContainsFunc(n.effects, func(e effectOf) bool { return !e.withdrawn }):
-		r.countApart(excuse{withdrawn, r.Target})
+		r.countExempt(exemption{rank: undecided})
+	case (n.effectWithdrawn || len(n.effects) > 0) && !slices.ContainsFunc(n.effects, func(e targetEffect) bool { return !e.withdrawn }):
+		r.countExempt(exemption{withdrawn, r.Target})
 	case len(n.effects) > 0 && n.superseded:
-		r.countApart(excuse{recalled, r.Source})
+		r.countExempt(exemption{recalled, r.Source})
 	case len(n.effects) > 0 && tooLong(n.effects[0].at):
 		p.Late = append(p.Late, differenceOf(m, n))
 	case len(n.effects) > 0:
 		p.Matched++
-	case why.rank != noExcuse:
-		r.countApart(why)
+	case why.rank != noExemption:
+		r.countExempt(why)
 	default:
 		p.Missing = append(p.Missing, differenceOf(m, n))
 	}
 }
 
-func (r *reconciler) countApart(why excuse) {
-	a := ReconciledApart{Reason: excuseNames[why.rank], Channel: why.channel}
+func (r *reconciler) countExempt(why exemption) {
+	a := ReconciledApart{Reason: exemptionNames[why.rank], Channel: why.channel}
 	i, found := slices.BinarySearchFunc(r.page.Apart, a, func(a, b ReconciledApart) int {
 		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Channel, b.Channel))
 	})

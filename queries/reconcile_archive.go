@@ -23,8 +23,8 @@ func (a *archivedLog) horizon() (horizon, error) {
 type archivedEffectLog struct {
 	archive *archive.Snapshot
 	positionRange
-	judged   eventstore.Position
-	rest     *liveEffectLog // source of the events after the archive's end; nil without a database
+	horizon  eventstore.Position
+	live     *liveEffectLog // source of the events after the archive's end; nil without a database
 	channels map[*archive.Channel]*channelLife
 }
 
@@ -98,12 +98,12 @@ func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channel
 	if c := a.channels[found]; c != nil || err != nil {
 		return c, err
 	}
-	c := &channelLife{name: m.channelName, exchange: found.Kind == "exchange", deleted: found.Deleted > 0 && found.Deleted <= a.judged}
-	if a.rest != nil {
+	c := &channelLife{name: m.channelName, exchange: found.Kind == "exchange", deleted: found.Deleted > 0 && found.Deleted <= a.horizon}
+	if a.live != nil {
 		var id eventstore.ChannelID
-		err = a.rest.q.pool.QueryRow(ctx, channelThenSQL, m.channelName, m.position, nil).Scan(&id, nil, nil, nil)
+		err = a.live.q.pool.QueryRow(ctx, channelThenSQL, m.channelName, m.position, nil).Scan(&id, nil, nil, nil)
 		if err == nil {
-			c, err = a.rest.channelOf(ctx, &arrival{channelID: id})
+			c, err = a.live.channelOf(ctx, &arrival{channelID: id})
 		} else if errors.Is(err, pgx.ErrNoRows) {
 			c.deleted, err = true, nil
 		}
@@ -112,5 +112,5 @@ func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channel
 	return c, err
 }
 
-// unchanged always succeeds, because an archive snapshot is immutable.
-func (*archivedEffectLog) unchanged(context.Context) error { return nil }
+// checkUnchanged always succeeds, because an archive snapshot is immutable.
+func (*archivedEffectLog) checkUnchanged(context.Context) error { return nil }

@@ -74,8 +74,8 @@ where (e.message_ranges && int8range($5, $6, '[]') or $5 <= any (e.message_ids) 
       select from leat.events r
       where (r.position between $1 and $2 or r.position < 0) and r.kind = 'message.routed' and r.channel_id = $3 and leat_core.is_rare(r.kind, r.data)))`
 
-// lateGap is the ID distance above which two messages get separate lookups in the index events_late.
-const lateGap = 1 << 20
+// maxLateLookupGap is the ID distance above which two messages get separate lookups in the index events_late.
+const maxLateLookupGap = 1 << 20
 
 func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	if c.id == 0 {
@@ -98,7 +98,7 @@ func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*ef
 			}
 		}
 	}
-	for _, group := range splitAtGaps(nodes, lateGap) {
+	for _, group := range splitAtGaps(nodes, maxLateLookupGap) {
 		if err := l.lateChanges(ctx, c, group, deliveries, visit); err != nil {
 			return err
 		}
@@ -109,7 +109,7 @@ func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*ef
 func (l *liveEffectLog) lateChanges(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	first, last := nodes[0].id, nodes[len(nodes)-1].id
 	for _, p := range l.parts {
-		if p.high <= eventstore.Position(first)+nearPositions || p.late != nil && !slices.Contains(p.late, c.id) {
+		if p.high <= eventstore.Position(first)+nearPositions || p.lateChannels != nil && !slices.Contains(p.lateChannels, c.id) {
 			continue
 		}
 		open := slices.ContainsFunc(nodes, func(n *effectNode) bool {
@@ -141,7 +141,7 @@ func (l *liveEffectLog) eachChange(ctx context.Context, visit func(*Event), sql 
 		kind, data        borrowedBytes
 		ids, ranges, lone idList
 	)
-	return l.each(ctx, []any{(*int64)(&e.Position), &kind, &ids, &ranges, &data, &lone}, func() {
+	return l.forEachRow(ctx, []any{(*int64)(&e.Position), &kind, &ids, &ranges, &data, &lone}, func() {
 		e.Kind, e.MessageIDs, e.MessageRanges, e.Data = eventstore.Kind(reuseString(string(e.Kind), kind)), ids, e.MessageRanges[:0], []byte(data)
 		for i := 0; i+1 < len(ranges); i += 2 {
 			e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: ranges[i], Last: ranges[i+1]})

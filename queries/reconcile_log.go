@@ -16,8 +16,8 @@ import (
 // planned for that range opens no other partitions.
 type logPart struct {
 	positionRange
-	late        []eventstore.ChannelID // the channels that have entries in events_late; nil: any
-	republishes bool                   // this range of the log may contain republish events
+	lateChannels []eventstore.ChannelID // the channels that have entries in events_late; nil: any
+	republishes  bool                   // this range of the log may contain republish events
 }
 
 const logPartsSQL = `-- queries.logParts
@@ -28,7 +28,7 @@ order by 1`
 
 func (q *Queries) logParts(ctx context.Context, r positionRange) ([]logPart, error) {
 	return collect(ctx, q.pool, func(row pgx.CollectableRow) (p logPart, err error) {
-		err = row.Scan(&p.low, &p.high, &p.late, &p.republishes)
+		err = row.Scan(&p.low, &p.high, &p.lateChannels, &p.republishes)
 		return p, err
 	}, logPartsSQL, r.low, r.high)
 }
@@ -37,7 +37,7 @@ func (q *Queries) logParts(ctx context.Context, r positionRange) ([]logPart, err
 type liveEffectLog struct {
 	q *Queries
 	positionRange
-	judged     eventstore.Position
+	horizon    eventstore.Position
 	parts      []logPart
 	generation int
 	indexed    eventstore.Position                             // log position up to which leat.message_causes is complete
@@ -46,7 +46,7 @@ type liveEffectLog struct {
 }
 
 func newLiveEffectLog(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (l *liveEffectLog, err error) {
-	l = &liveEffectLog{q: q, positionRange: r, judged: judged, channels: map[eventstore.ChannelID]*channelLife{}}
+	l = &liveEffectLog{q: q, positionRange: r, horizon: judged, channels: map[eventstore.ChannelID]*channelLife{}}
 	if err := errors.Join(q.checkRetained(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func (l *liveEffectLog) readRecent(ctx context.Context, r positionRange) error {
 		if p.high < r.low || r.empty() {
 			continue
 		}
-		err := l.each(ctx, []any{&effect, &causes}, func() {
+		err := l.forEachRow(ctx, []any{&effect, &causes}, func() {
 			for _, id := range causes {
 				l.recent[id] = append(l.recent[id], eventstore.MessageID(effect))
 			}
@@ -100,7 +100,7 @@ func indexChanged() error {
 	return e
 }
 
-func (l *liveEffectLog) unchanged(ctx context.Context) error {
+func (l *liveEffectLog) checkUnchanged(ctx context.Context) error {
 	var generation int
 	if err := l.q.pool.QueryRow(ctx, causesIndexSQL).Scan(&generation, nil); err != nil {
 		return err
@@ -111,12 +111,12 @@ func (l *liveEffectLog) unchanged(ctx context.Context) error {
 	return l.q.checkRetained(ctx, l.low)
 }
 
-// each runs a query, scans each row into targets, and calls visit after each. It forces a custom plan, so that
+// forEachRow runs a query, scans each row into targets, and calls visit after each. It forces a custom plan, so that
 // PostgreSQL opens only the log partitions that the parameters select.
-func (l *liveEffectLog) each(ctx context.Context, targets []any, visit func(), sql string, args ...any) error {
+func (l *liveEffectLog) forEachRow(ctx context.Context, targets []any, visit func(), sql string, args ...any) error {
 	settings := &pgx.Batch{}
 	settings.Queue(customPlanSQL)
-	_, err := plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (none struct{}, err error) {
+	_, err := queryInBatch(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (none struct{}, err error) {
 		if err = row.Scan(targets...); err == nil {
 			visit()
 		}
@@ -211,7 +211,7 @@ func (l *liveEffectLog) eachArrival(ctx context.Context, visit func(*Event), sql
 		key, headers, data borrowedBytes
 	)
 	targets := []any{(*int64)(&e.Position), &at, (*int32)(&e.ChannelID), &offset, &ids, &origins, &key, &headers, &data}
-	return l.each(ctx, targets, func() {
+	return l.forEachRow(ctx, targets, func() {
 		e.At, e.Kind, e.MessageIDs, e.OriginIDs, e.Headers, e.Data = at.Time, eventstore.MessagePublished, ids, origins, []byte(headers), []byte(data)
 		if e.Offset, e.RoutingKey = nil, nil; offset.Valid {
 			e.Offset = (*eventstore.Offset)(&offset.Int64)
@@ -245,8 +245,8 @@ from (
     limit $4
 ) m`
 
-// denseClaims is the number of index entries whose scan costs as much as one index lookup.
-const denseClaims = 8
+// entriesPerLookup is the number of index entries whose scan costs as much as one index lookup.
+const entriesPerLookup = 8
 
 // indexedClaims finds the messages caused by the given ones in leat.message_causes, and returns them as cause-effect
 // pairs. If the IDs are close together, it first tries a range scan, which beats individual lookups unless most rows in
@@ -259,7 +259,7 @@ func (l *liveEffectLog) indexedClaims(ctx context.Context, ids []eventstore.Mess
 		}, sql, append([]any{l.generation, l.low, min(l.indexed, l.high)}, args...)...)
 		return err
 	}
-	first, last, most := ids[0], ids[len(ids)-1], min(denseClaims*len(ids), 2*walkSize)
+	first, last, most := ids[0], ids[len(ids)-1], min(entriesPerLookup*len(ids), 2*maxWalkSize)
 	dense := int(last-first) < 4*most
 	if dense {
 		err = read(claimsBetweenSQL, most, first, last)
@@ -303,6 +303,6 @@ func (l *liveEffectLog) channelOf(ctx context.Context, m *arrival) (*channelLife
 	}
 	c = &channelLife{id: m.channelID}
 	l.channels[c.id] = c
-	err := l.q.pool.QueryRow(ctx, channelLifeSQL, c.id, l.judged).Scan(&c.name, &c.exchange, &c.deleted)
+	err := l.q.pool.QueryRow(ctx, channelLifeSQL, c.id, l.horizon).Scan(&c.name, &c.exchange, &c.deleted)
 	return c, err
 }

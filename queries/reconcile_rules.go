@@ -22,36 +22,36 @@ const nearPositions = 16384
 // effectNode is a message in a reconciliation's graph: one in the source channel, or a descendant on the way to the
 // target channel. Once effectWalk.propagateResults has run, the last five fields include the results of its descendants.
 type effectNode struct {
-	id, origin eventstore.MessageID
-	channel    *channelLife
-	state      State
-	changed    eventstore.Position // the event that has set the state
-	end        eventstore.Position // after this position, the message can have no events except republishes
-	evicted    bool                // a full queue has evicted it
-	died       bool                // it left its queue as a dead letter, without a user's action
-	byHand     bool                // a user has redriven or corrected it
-	unsettled  bool                // the message was copied, or caused another, after the reconciliation's cutoff
-	withdrawn  bool                // it expired, or a user cancelled or purged it
-	delivered  bool                // a consumer got it; read only for withdrawn messages in the target channel
-	recalled   bool                // a recall has copied it
-	superseded bool                // a recall has run it again, so its own outcome and effects do not count
+	id, origin        eventstore.MessageID
+	channel           *channelLife
+	state             State
+	statePosition     eventstore.Position // the event that has set the state
+	end               eventstore.Position // after this position, the message can have no events except republishes
+	evicted           bool                // a full queue has evicted it
+	deadLettered      bool                // it left its queue as a dead letter, without a user's action
+	recoveredByUser   bool                // a user has redriven or corrected it
+	activeAfterCutoff bool                // the message was copied, or caused another, after the reconciliation's cutoff
+	withdrawn         bool                // it expired, or a user cancelled or purged it
+	delivered         bool                // a consumer got it; read only for withdrawn messages in the target channel
+	recalled          bool                // a recall has copied it
+	superseded        bool                // a recall has run it again, so its own outcome and effects do not count
 
-	truncated bool       // not all descendants were followed
-	effects   []effectOf // the first messages that it caused in the target channel, by ID
-	open      excuse     // strongest reason why descendants still in progress have not reached the target
-	stopped   excuse     // strongest reason why descendants that have stopped never reached the target
-	lapsed    bool       // it caused a message in the target channel that was withdrawn before any delivery
+	truncated       bool           // not all descendants were followed
+	effects         []targetEffect // the first messages that it caused in the target channel, by ID
+	open            exemption      // strongest reason why descendants still in progress have not reached the target
+	stopped         exemption      // strongest reason why descendants that have stopped never reached the target
+	effectWithdrawn bool           // it caused a message in the target channel that was withdrawn before any delivery
 }
 
-// effectOf identifies a message in the target channel that a source message caused, directly or indirectly.
-type effectOf struct {
+// targetEffect identifies a message in the target channel that a source message caused, directly or indirectly.
+type targetEffect struct {
 	id        eventstore.MessageID
 	at        int64 // Unix microseconds
 	withdrawn bool  // it was withdrawn after a delivery
 }
 
 func effectNodeOf(m *arrival, c *channelLife) effectNode {
-	n := effectNode{id: m.id, origin: m.origin, channel: c, state: waiting, end: neverPosition}
+	n := effectNode{id: m.id, origin: m.origin, channel: c, state: waiting, end: infinitePosition}
 	switch {
 	case c.exchange:
 		n.state = Unroutable
@@ -64,10 +64,10 @@ func effectNodeOf(m *arrival, c *channelLife) effectNode {
 // change summarizes an event that affects existing messages of a channel, such as an ack, a purge or the creation of
 // copies.
 type change struct {
-	position eventstore.Position
-	kind     eventstore.Kind
-	reason   string                // why the event's messages were purged or copied
-	made     []eventstore.Position // positions of the events that created the messages' copies or correction
+	position      eventstore.Position
+	kind          eventstore.Kind
+	reason        string                // why the event's messages were purged or copied
+	copyPositions []eventstore.Position // positions of the events that created the messages' copies or correction
 }
 
 // changeStates maps event kinds to the resulting message state. message.routed does not change the state of a message
@@ -84,10 +84,10 @@ func changeOf(e *Event) change {
 	switch e.Kind {
 	case eventstore.MessageRouted:
 		d := arrivalDataOf(e)
-		c.reason, c.made = d.Cause, d.To
+		c.reason, c.copyPositions = d.Cause, d.To
 	case eventstore.MessageRedriven:
 		if id := correctionOf(e.Data); id != 0 {
-			c.reason, c.made = CauseCorrection, []eventstore.Position{eventstore.Position(id)}
+			c.reason, c.copyPositions = CauseCorrection, []eventstore.Position{eventstore.Position(id)}
 		}
 	case eventstore.MessagePurged:
 		var d struct {
@@ -102,52 +102,52 @@ func changeOf(e *Event) change {
 
 // apply updates the message's state from an event. The result does not depend on the order of the calls.
 func (n *effectNode) apply(c *change, judged eventstore.Position) {
-	n.unsettled = n.unsettled || slices.ContainsFunc(c.made, func(p eventstore.Position) bool { return p > judged })
+	n.activeAfterCutoff = n.activeAfterCutoff || slices.ContainsFunc(c.copyPositions, func(p eventstore.Position) bool { return p > judged })
 	if c.position > judged {
 		return
 	}
-	n.byHand = n.byHand || c.reason == "redrive" || c.reason == CauseCorrection
-	if c.position <= n.changed || c.kind == eventstore.MessageRouted && (!n.channel.exchange || c.reason == CauseRepublish) {
+	n.recoveredByUser = n.recoveredByUser || c.reason == "redrive" || c.reason == CauseCorrection
+	if c.position <= n.statePosition || c.kind == eventstore.MessageRouted && (!n.channel.exchange || c.reason == CauseRepublish) {
 		return
 	}
-	n.state, n.changed, n.end = changeStates[c.kind], c.position, neverPosition
+	n.state, n.statePosition, n.end = changeStates[c.kind], c.position, infinitePosition
 	n.withdrawn = n.state == Expired || n.state == Purged && (c.reason == "" || c.reason == "cancelled")
 	switch n.state {
 	case Acked, Discarded, Purged, Redriven:
-		n.end, n.evicted, n.died = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
+		n.end, n.evicted, n.deadLettered = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
 	case Expired:
 		n.end = c.position + nearPositions // the transaction that expired the message may also dead-letter it
 	default:
 	}
 }
 
-// An excuse is a legitimate reason why a message has caused nothing in the target channel, such as having expired. It
+// An exemption is a legitimate reason why a message has caused nothing in the target channel, such as having expired. It
 // keeps the message from being reported as missing. If several apply, the highest rank wins.
-type excuse struct {
-	rank    excuseRank
+type exemption struct {
+	rank    exemptionRank
 	channel string
 }
 
-type excuseRank int8
+type exemptionRank int8
 
 const (
-	noExcuse excuseRank = iota
+	noExemption exemptionRank = iota
 	undecided
 	cancelled
 	expired
 	dead
-	underWay
+	inProgress
 
 	// These are not outcomes of a descendant, so they are never compared.
 	recalled
 	withdrawn
 )
 
-var excuseNames = [...]string{
-	undecided: "undecided", cancelled: "cancelled", expired: "expired", dead: "dead", underWay: "underWay", recalled: "recalled", withdrawn: "withdrawn",
+var exemptionNames = [...]string{
+	undecided: "undecided", cancelled: "cancelled", expired: "expired", dead: "dead", inProgress: "underWay", recalled: "recalled", withdrawn: "withdrawn",
 }
 
-func stronger(a, b excuse) excuse {
+func strongerExemption(a, b exemption) exemption {
 	if cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(b.channel, a.channel)) >= 0 {
 		return a
 	}
@@ -156,20 +156,20 @@ func stronger(a, b excuse) excuse {
 
 // ownRank returns the reason that the message's own state gives for having caused nothing in the target channel:
 // cancelled, dead, expired or still in progress. Being acked, discarded or evicted is not a valid reason.
-func (n *effectNode) ownRank() excuseRank {
+func (n *effectNode) ownRank() exemptionRank {
 	switch {
 	case n.superseded:
-		return noExcuse
-	case n.state == Deleted, n.state == Purged && !n.evicted && !n.died:
+		return noExemption
+	case n.state == Deleted, n.state == Purged && !n.evicted && !n.deadLettered:
 		return cancelled
-	case n.state == Dead, n.died, n.state == Redriven && !n.byHand:
+	case n.state == Dead, n.deadLettered, n.state == Redriven && !n.recoveredByUser:
 		return dead
 	case n.state == Expired:
 		return expired
 	case n.state == waiting, n.state == Streamed:
-		return underWay
+		return inProgress
 	default:
-		return noExcuse
+		return noExemption
 	}
 }
 
@@ -179,25 +179,25 @@ func (n *effectNode) finish(hidden bool) {
 	if n.channel.deleted && (n.state == waiting || n.state == Dead || n.state == Streamed) {
 		n.state = Deleted
 	}
-	here := func(rank excuseRank) excuse {
+	here := func(rank exemptionRank) exemption {
 		if hidden {
-			return excuse{rank: undecided}
+			return exemption{rank: undecided}
 		}
-		return excuse{rank, n.channel.name}
+		return exemption{rank, n.channel.name}
 	}
 	switch rank := n.ownRank(); {
-	case n.unsettled: // it has a descendant after the cutoff, so it counts as in progress even if overdue
-		n.stopped = here(underWay)
-	case rank == underWay:
+	case n.activeAfterCutoff: // it has a descendant after the cutoff, so it counts as in progress even if overdue
+		n.stopped = here(inProgress)
+	case rank == inProgress:
 		n.open = here(rank)
-	case rank != noExcuse:
+	case rank != noExemption:
 		n.stopped = here(rank)
 	}
 }
 
 func (n *effectNode) inherit(child *effectNode) {
-	n.truncated, n.open, n.stopped = n.truncated || child.truncated, stronger(n.open, child.open), stronger(n.stopped, child.stopped)
-	n.lapsed = n.lapsed || child.lapsed
+	n.truncated, n.open, n.stopped = n.truncated || child.truncated, strongerExemption(n.open, child.open), strongerExemption(n.stopped, child.stopped)
+	n.effectWithdrawn = n.effectWithdrawn || child.effectWithdrawn
 	for _, e := range child.effects {
 		n.addEffect(e)
 	}
@@ -205,22 +205,22 @@ func (n *effectNode) inherit(child *effectNode) {
 
 // addEffect records a message that this one caused in the target channel. It is counted once, however many paths lead
 // to it.
-func (n *effectNode) addEffect(e effectOf) {
-	i, known := slices.BinarySearchFunc(n.effects, e, func(a, b effectOf) int { return cmp.Compare(a.id, b.id) })
+func (n *effectNode) addEffect(e targetEffect) {
+	i, known := slices.BinarySearchFunc(n.effects, e, func(a, b targetEffect) int { return cmp.Compare(a.id, b.id) })
 	if !known && i < listedEffects {
 		n.effects = slices.Insert(n.effects[:min(len(n.effects), listedEffects-1)], i, e)
 	}
 }
 
-// excuse returns the reason, if any, why a source message need not have caused a message in the target channel. Still
+// exemption returns the reason, if any, why a source message need not have caused a message in the target channel. Still
 // being in progress is a valid reason only until the message is overdue.
-func (n *effectNode) excuse(overdue bool) excuse {
+func (n *effectNode) exemption(overdue bool) exemption {
 	switch rank := n.ownRank(); {
-	case rank != noExcuse && rank != underWay && n.state != Redriven && !n.unsettled:
-		return excuse{rank, n.channel.name} // the message's own outcome is more informative than a copy that is still waiting
+	case rank != noExemption && rank != inProgress && n.state != Redriven && !n.activeAfterCutoff:
+		return exemption{rank, n.channel.name} // the message's own outcome is more informative than a copy that is still waiting
 	case overdue:
 		return n.stopped
 	default:
-		return stronger(n.open, n.stopped)
+		return strongerExemption(n.open, n.stopped)
 	}
 }

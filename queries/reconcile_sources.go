@@ -28,8 +28,8 @@ type effectLog interface {
 	changes(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error
 	// channelOf returns a message's channel. All messages of one channel get the same pointer.
 	channelOf(ctx context.Context, m *arrival) (*channelLife, error)
-	// unchanged returns an error if events or cause-effect pairs may have been removed while they were read.
-	unchanged(ctx context.Context) error
+	// checkUnchanged returns an error if events or cause-effect pairs may have been removed while they were read.
+	checkUnchanged(ctx context.Context) error
 }
 
 // effectTier is a storage tier (the archive or the live log) with the range of positions that it covers.
@@ -91,7 +91,7 @@ func effectTiers(ctx context.Context, s source, r positionRange, judged eventsto
 	switch s := s.(type) {
 	case *archivedLog:
 		return []effectTier{{newArchivedEffectLog(s, r, judged, nil), r}}, s.checkRetained(ctx, r.low)
-	case *twoTiers:
+	case *tieredLog:
 		if live = s.liveLog; r.low >= s.logBegin {
 			break
 		}
@@ -140,7 +140,7 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 	last = c.Next - 1
 	for n := 0; n < reconcileWindows && last < c.To && len(messages) < reconcileMessages; n++ {
 		channels := []string{r.Source}
-		if r.selects == nil && len(r.nearby) < 2*reconcileMessages {
+		if r.selects == nil && len(r.targetArrivals) < 2*reconcileMessages {
 			channels = append(channels, r.Target)
 		}
 		copies := map[eventstore.Position][]filteredCopy{} // keyed by the position of their origin
@@ -148,7 +148,7 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 		last, err = t.arrivals(ctx, channels, positionRange{last + 1, min(t.high, c.To)}, r.selects != nil, func(e *Event) {
 			switch {
 			case e.Channel == r.Target:
-				r.nearby = appendEffect(r.nearby, e)
+				r.targetArrivals = appendEffect(r.targetArrivals, e)
 			case r.inPeriod(e.At):
 				messages = r.selectFrom(e, messages, copies)
 			}

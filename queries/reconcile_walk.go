@@ -11,24 +11,24 @@ import (
 
 // Limits on one traversal of message descendants during a reconciliation.
 const (
-	walkBatch = 1 << 15 // source messages per walk
-	walkDepth = 1000    // maximum number of generations
+	walkBatch    = 1 << 15 // source messages per walk
+	maxWalkDepth = 1000    // maximum number of generations
 )
 
-// walkSize limits the messages and edges in one walk. Tests lower it.
-var walkSize = 100_000
+// maxWalkSize limits the messages and edges in one walk. Tests lower it.
+var maxWalkSize = 100_000
 
 // effectWalk traverses the descendants of a batch of messages (their copies, their corrections and the messages they
 // caused), one generation at a time. It stops at messages in the target channel.
 type effectWalk struct {
 	*reconciler
-	sources []effectNode                         // the batch's source messages, in order
-	nodes   map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
-	edges   []effectEdge
-	arrived []targetEdge
-	runs    map[runKey]lastRun
-	next    []*effectNode // the messages to visit at the next depth
-	full    bool          // the traversal hit its size limit and omitted descendants
+	sources     []effectNode                         // the batch's source messages, in order
+	nodes       map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
+	edges       []effectEdge
+	targetEdges []targetEdge
+	runs        map[runKey]lastRun
+	next        []*effectNode // the messages to visit at the next depth
+	truncated   bool          // the traversal hit its size limit and omitted descendants
 }
 
 type effectEdge struct {
@@ -78,12 +78,12 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 	for depth := 0; len(w.next) > 0; depth++ {
 		generation := w.next
 		w.next = nil
-		if depth < walkDepth && !w.full {
+		if depth < maxWalkDepth && !w.truncated {
 			if err := w.expand(ctx, generation); err != nil {
 				return err
 			}
 		}
-		if depth == walkDepth || w.full {
+		if depth == maxWalkDepth || w.truncated {
 			for _, n := range generation {
 				n.truncated = true
 			}
@@ -98,11 +98,11 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 
 // readTarget finds out which messages in the target channel were withdrawn, and whether a consumer got them before.
 func (w *effectWalk) readTarget(ctx context.Context) error {
-	slices.SortFunc(w.arrived, func(a, b targetEdge) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(w.targetEdges, func(a, b targetEdge) int { return cmp.Compare(a.id, b.id) })
 	var nodes []*effectNode
-	for i := range w.arrived {
-		if w.arrived[i].state == waiting { // it is in a queue
-			nodes = appendDoubling(nodes, &w.arrived[i].effectNode)
+	for i := range w.targetEdges {
+		if w.targetEdges[i].state == waiting { // it is in a queue
+			nodes = appendDoubling(nodes, &w.targetEdges[i].effectNode)
 		}
 	}
 	err := w.eachChange(ctx, nodes, false, func(c *change, n *effectNode) { n.apply(c, w.cursor.Judged) })
@@ -117,7 +117,7 @@ func (w *effectWalk) readTarget(ctx context.Context) error {
 func (w *effectWalk) add(n *effectNode) { w.nodes[n.id], w.next = n, append(w.next, n) }
 
 // capacityLeft is how many more messages or edges the walk may hold.
-func (w *effectWalk) capacityLeft() int { return max(0, walkSize-len(w.edges)) }
+func (w *effectWalk) capacityLeft() int { return max(0, maxWalkSize-len(w.edges)) }
 
 // expand processes one level of the traversal: it loads the messages' states, and adds their copies, their corrections
 // and the messages they caused.
@@ -127,7 +127,7 @@ func (w *effectWalk) expand(ctx context.Context, generation []*effectNode) error
 	if err == nil {
 		err = w.addCopies(ctx, made)
 	}
-	if err != nil || w.full {
+	if err != nil || w.truncated {
 		return err
 	}
 	return w.addEffects(ctx, generation)
@@ -140,8 +140,8 @@ func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) 
 	err = w.eachChange(ctx, generation, false, func(c *change, n *effectNode) {
 		if c.position != last {
 			last = c.position
-			if w.full = w.full || len(made) > 2*walkSize; !w.full { // twice the limit, because an event may be visited twice
-				made = append(made, c.made...)
+			if w.truncated = w.truncated || len(made) > 2*maxWalkSize; !w.truncated { // twice the limit, because an event may be visited twice
+				made = append(made, c.copyPositions...)
 			}
 		}
 		n.apply(c, w.cursor.Judged)
@@ -159,7 +159,7 @@ func (w *effectWalk) eachChange(ctx context.Context, nodes []*effectNode, delive
 	for c, nodes := range byChannel {
 		for _, t := range w.tiers {
 			err := t.changes(ctx, c, nodes, deliveries, func(e *Event) {
-				eachNamed(e, nodes, func(n *effectNode) {
+				eachReferencedNode(e, nodes, func(n *effectNode) {
 					if what.position != e.Position {
 						what = changeOf(e)
 					}
@@ -174,8 +174,8 @@ func (w *effectWalk) eachChange(ctx context.Context, nodes []*effectNode, delive
 	return nil
 }
 
-// eachNamed visits the nodes that an event of their channel refers to. nodes must be sorted.
-func eachNamed(e *Event, nodes []*effectNode, visit func(*effectNode)) {
+// eachReferencedNode visits the nodes that an event of their channel refers to. nodes must be sorted.
+func eachReferencedNode(e *Event, nodes []*effectNode, visit func(*effectNode)) {
 	between := func(first, last eventstore.MessageID) {
 		i, _ := slices.BinarySearchFunc(nodes, first, func(n *effectNode, id eventstore.MessageID) int { return cmp.Compare(n.id, id) })
 		for ; i < len(nodes) && nodes[i].id <= last; i++ {
@@ -199,7 +199,7 @@ func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Posit
 			if w.nodes[m.parent] == nil {
 				return
 			}
-			if w.full = w.full || len(found) == w.capacityLeft(); !w.full {
+			if w.truncated = w.truncated || len(found) == w.capacityLeft(); !w.truncated {
 				found = appendDoubling(found, m)
 			}
 		})
@@ -214,7 +214,7 @@ func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Posit
 func (w *effectWalk) addEffects(ctx context.Context, generation []*effectNode) error {
 	claims, err := w.readClaims(ctx, generation)
 	if err == nil {
-		claims, err = w.linkClaims(ctx, claims, w.nearby)
+		claims, err = w.linkClaims(ctx, claims, w.targetArrivals)
 	}
 	if err != nil {
 		return err
@@ -261,12 +261,12 @@ func (w *effectWalk) readClaims(ctx context.Context, generation []*effectNode) (
 		}
 		claims = append(more, claims...)
 	}
-	if w.full = len(claims) > w.capacityLeft(); w.full && len(w.edges) == 0 && len(generation) > 1 {
+	if w.truncated = len(claims) > w.capacityLeft(); w.truncated && len(w.edges) == 0 && len(generation) > 1 {
 		return nil, nil // the batch is too large, and will be retried with fewer messages
 	}
 	slices.SortFunc(claims, func(a, b claim) int { return cmp.Compare(a.effect, b.effect) })
 	for n := len(claims); n > 0 && eventstore.Position(claims[n-1].effect) > w.cursor.Judged; n-- {
-		w.nodes[claims[n-1].cause].unsettled, claims = true, claims[:n-1]
+		w.nodes[claims[n-1].cause].activeAfterCutoff, claims = true, claims[:n-1]
 	}
 	return claims, nil
 }
@@ -278,7 +278,7 @@ func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) e
 	case err != nil:
 		return err
 	case c.name == w.Target:
-		w.arrived = appendDoubling(w.arrived, targetEdge{effectNodeOf(m, c), parent, m.at, m.parent == 0})
+		w.targetEdges = appendDoubling(w.targetEdges, targetEdge{effectNodeOf(m, c), parent, m.at, m.parent == 0})
 	case w.Via == nil || slices.Contains(w.Via, c.name) || c.name == w.Source && m.parent != 0:
 		child := w.nodes[m.id]
 		if child == nil {
@@ -308,13 +308,13 @@ func (w *effectWalk) propagateResults() {
 		n.superseded = n.recalled && !n.channel.exchange || w.lastRun(n).id > n.id
 		n.finish(h)
 	}
-	for i := range w.arrived {
-		switch e := &w.arrived[i]; {
+	for i := range w.targetEdges {
+		switch e := &w.targetEdges[i]; {
 		case e.caused && e.parent.superseded, w.lastRun(&e.effectNode).id > e.id:
 		case e.withdrawn && !e.delivered:
-			e.parent.lapsed = true
+			e.parent.effectWithdrawn = true
 		default:
-			e.parent.addEffect(effectOf{e.id, e.at, e.withdrawn})
+			e.parent.addEffect(targetEffect{e.id, e.at, e.withdrawn})
 		}
 	}
 	slices.SortFunc(w.edges, func(a, b effectEdge) int { return cmp.Compare(b.parent.id, a.parent.id) })

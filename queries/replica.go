@@ -13,25 +13,25 @@ func (q *Queries) ReadFrom(r *eventstore.Replica) {
 	q.standby.replica = r
 }
 
-// atStandby reports whether the queries read the replica, whose queue views lag behind.
-func (q *Queries) atStandby() bool { return q.replica != nil && q.standby == nil }
+// readsReplica reports whether the queries read the replica, whose queue views lag behind.
+func (q *Queries) readsReplica() bool { return q.replica != nil && q.standby == nil }
 
 // fromLog runs a query that needs only the log on the replica. It falls back to the primary if the replica is down,
 // lags or fails. The query may refer only to positions known before the call, because only those are sure to be
 // replicated.
 func (q *Queries) fromLog(ctx context.Context, ask func(*Queries) error) error {
 	if q.standby != nil && q.replica.Ready() && q.replica.Reach(ctx) == nil {
-		if err := ask(q.standby); !q.standby.failed(ctx, err) {
+		if err := ask(q.standby); !q.standby.isReplicaFailure(ctx, err) {
 			return err
 		}
 	}
 	return ask(q)
 }
 
-// failed reports whether an error is a failure of the replica, as opposed to a regular result such as not_found.
-func (q *Queries) failed(ctx context.Context, err error) bool {
+// isReplicaFailure reports whether an error is a failure of the replica, as opposed to a regular result such as not_found.
+func (q *Queries) isReplicaFailure(ctx context.Context, err error) bool {
 	refusal, ok := errors.AsType[*eventstore.Error](err)
-	if !q.atStandby() || err == nil || ctx.Err() != nil || (ok && refusal.Cause == nil) {
+	if !q.readsReplica() || err == nil || ctx.Err() != nil || (ok && refusal.Cause == nil) {
 		return false
 	}
 	q.replica.Logger.Warn("query failed on the read replica; falling back to the primary", "error", err)

@@ -38,7 +38,7 @@ limit 100`
 // of channels, it starts from the latest message in one that was caused by a message in the other, if that is at most
 // ten minutes old.
 func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
-	latest, err := planned(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestEffectsSQL)
+	latest, err := queryWithPlanSettings(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestEffectsSQL)
 	for ; len(latest) > 0 && chain == nil && err == nil; latest = latest[1:] {
 		chain, err = q.runawayAt(ctx, latest[0])
 	}

@@ -197,9 +197,9 @@ func (f *StatisticsFilter) round() error {
 
 // intervalSummary aggregates per-minute statistics into intervals.
 type intervalSummary struct {
-	filter     StatisticsFilter
-	list       []Statistics
-	first, ack *ddsketch.DDSketch // latency sketches of the last interval in list
+	filter             StatisticsFilter
+	list               []Statistics
+	firstDelivery, ack *ddsketch.DDSketch // latency sketches of the last interval in list
 }
 
 func (s *intervalSummary) read(rows pgx.Rows) error {
@@ -221,7 +221,7 @@ func (s *intervalSummary) read(rows pgx.Rows) error {
 		last := &s.list[len(s.list)-1]
 		last.add(&n)
 		last.Waiting, last.Dead = waiting, dead
-		if err := merge(&s.first, first); err != nil {
+		if err := merge(&s.firstDelivery, first); err != nil {
 			return err
 		}
 		return merge(&s.ack, ack)
@@ -229,7 +229,7 @@ func (s *intervalSummary) read(rows pgx.Rows) error {
 	if err != nil {
 		return err
 	}
-	return s.end()
+	return s.finishInterval()
 }
 
 // interval starts a new result row for the interval that contains the given minute, unless the last row already covers
@@ -243,7 +243,7 @@ func (s *intervalSummary) interval(channel string, minute time.Time) error {
 			return nil
 		}
 	}
-	if err := s.end(); err != nil {
+	if err := s.finishInterval(); err != nil {
 		return err
 	}
 	to := from.Add(f.Step)
@@ -254,17 +254,17 @@ func (s *intervalSummary) interval(channel string, minute time.Time) error {
 	return nil
 }
 
-// end computes the percentiles of the last interval.
-func (s *intervalSummary) end() (err error) {
+// finishInterval computes the percentiles of the last interval.
+func (s *intervalSummary) finishInterval() (err error) {
 	if len(s.list) == 0 {
 		return nil
 	}
 	last := &s.list[len(s.list)-1]
-	if last.FirstDelivery, err = latenciesOf(s.first); err != nil {
+	if last.FirstDelivery, err = latenciesOf(s.firstDelivery); err != nil {
 		return err
 	}
 	last.Ack, err = latenciesOf(s.ack)
-	s.first, s.ack = nil, nil
+	s.firstDelivery, s.ack = nil, nil
 	return err
 }
 
@@ -371,7 +371,7 @@ limit $2`
 // Consumers lists consumers that are connected, and then those that took or settled messages. The latest are first.
 // channel "" selects all.
 func (q *Queries) Consumers(ctx context.Context, channel string, limit int) ([]Activity, error) {
-	return ranked[Activity](ctx, q, "list consumers", consumersSQL, channel, limit)
+	return queryRanking[Activity](ctx, q, "list consumers", consumersSQL, channel, limit)
 }
 
 // Failing counts the failures of one routing key's messages that share a reason.
@@ -407,13 +407,13 @@ limit $2`
 func (q *Queries) Failures(ctx context.Context, channel string, limit int) ([]Failing, error) {
 	var list []Failing
 	err := q.fromLog(ctx, func(q *Queries) (err error) {
-		list, err = ranked[Failing](ctx, q, "list failures", failuresSQL, channel, limit)
+		list, err = queryRanking[Failing](ctx, q, "list failures", failuresSQL, channel, limit)
 		return err
 	})
 	return list, err
 }
 
-func ranked[T any](ctx context.Context, q *Queries, what, sql, channel string, limit int) ([]T, error) {
+func queryRanking[T any](ctx context.Context, q *Queries, what, sql, channel string, limit int) ([]T, error) {
 	limit, err := checkLimit(limit)
 	if err != nil {
 		return nil, err

@@ -44,7 +44,7 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 	}
 	beyond := false
 	err := fromDatabase(ctx, func(q *Queries) error {
-		return q.atBorder(ctx, func(t *twoTiers) error {
+		return q.withArchiveBoundary(ctx, func(t *tieredLog) error {
 			err := ask(&Queries{source: t})
 			beyond = t.needsArchive
 			return err
@@ -53,7 +53,7 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 	if !beyond {
 		return err
 	}
-	return q.atBorder(ctx, func(t *twoTiers) error {
+	return q.withArchiveBoundary(ctx, func(t *tieredLog) error {
 		var reached eventstore.Position // the archiver's progress; read first, so the archive's manifest must cover it
 		if err := q.pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
 			return err
@@ -68,15 +68,15 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 	})
 }
 
-// atBorder runs the callback with the current boundary between the archive and the live log. If retention moves the
+// withArchiveBoundary runs the callback with the current boundary between the archive and the live log. If retention moves the
 // boundary meanwhile, the callback may have looked for events on the wrong side, so it is run again.
-func (q *Queries) atBorder(ctx context.Context, ask func(*twoTiers) error) error {
+func (q *Queries) withArchiveBoundary(ctx context.Context, ask func(*tieredLog) error) error {
 	var before, after eventstore.Position
 	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&before); err != nil {
 		return err
 	}
 	for range 3 {
-		result := ask(&twoTiers{liveLog: liveLog{q}, logBegin: before})
+		result := ask(&tieredLog{liveLog: liveLog{q}, logBegin: before})
 		if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&after); err != nil || after == before {
 			return cmp.Or(result, err)
 		}
@@ -100,8 +100,8 @@ order by 1`
 
 // withArchive adds an archive to the source. reached is the position up to which the continuous archiver has written the
 // archive and verified that it belongs to this log.
-func (t *twoTiers) withArchive(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ source, err error) {
-	rest, end := &recentLog{live: t.liveLog, border: t.logBegin}, t.logBegin-1
+func (t *tieredLog) withArchive(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ source, err error) {
+	rest, end := &recentLog{live: t.liveLog, boundary: t.logBegin}, t.logBegin-1
 	switch {
 	case s.Last < end && reached >= end:
 		return nil, errArchiveCut(s.Last, reached)
@@ -112,14 +112,14 @@ func (t *twoTiers) withArchive(ctx context.Context, s *archive.Snapshot, reached
 			return nil, err
 		}
 	}
-	t.archived = &archivedLog{archive: s, end: end, rest: rest}
+	t.archived = &archivedLog{archive: s, end: end, recent: rest}
 	rest.erased, err = collect(ctx, t.q.pool, pgx.RowTo[eventstore.MessageID], erasedSinceSQL, s.Erased)
 	return t, err
 }
 
-// twoTiers is the source of a broker with an archive. It reads a message from the database if all its events are there,
+// tieredLog is the source of a broker with an archive. It reads a message from the database if all its events are there,
 // and otherwise from the archive.
-type twoTiers struct {
+type tieredLog struct {
 	liveLog
 	logBegin     eventstore.Position // where the log begins
 	archived     *archivedLog        // the archive; nil during a query's first attempt, which uses only the database
@@ -128,7 +128,7 @@ type twoTiers struct {
 
 // requireArchive checks that this attempt at the query can read the archive. If not, it records that the archive is needed and
 // returns errArchived.
-func (t *twoTiers) requireArchive() error {
+func (t *tieredLog) requireArchive() error {
 	if t.archived != nil {
 		return nil
 	}
@@ -136,16 +136,16 @@ func (t *twoTiers) requireArchive() error {
 	return errArchived
 }
 
-func (t *twoTiers) isOld(id eventstore.MessageID) bool { return eventstore.Position(id) < t.logBegin }
+func (t *tieredLog) isOld(id eventstore.MessageID) bool { return eventstore.Position(id) < t.logBegin }
 
 // inArchive reports whether some of a message's events may exist only in the archive. That applies to a message found
 // in the archive, and to an old stream message: only in streams can retention keep a message but drop some of its
 // events.
-func (t *twoTiers) inArchive(b *beginning) bool {
+func (t *tieredLog) inArchive(b *beginning) bool {
 	return b.archived || t.isOld(b.ID) && b.Offset != nil
 }
 
-func (t *twoTiers) ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []beginning, err error) {
+func (t *tieredLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []beginning, err error) {
 	for id != 0 && len(path) <= steps {
 		more, err := t.liveLog.ancestry(ctx, id, steps-len(path))
 		if err == nil && len(more) == 0 && t.isOld(id) {
@@ -161,7 +161,7 @@ func (t *twoTiers) ancestry(ctx context.Context, id eventstore.MessageID, steps 
 	return path, nil
 }
 
-func (t *twoTiers) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error) {
+func (t *tieredLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error) {
 	list, err := t.liveLog.beginnings(ctx, ids)
 	found := map[eventstore.MessageID]bool{}
 	for i := range list {
@@ -180,7 +180,7 @@ func (t *twoTiers) beginnings(ctx context.Context, ids []eventstore.MessageID) (
 
 // effectIndex returns a function that finds the messages caused by given messages. A message is always newer than its
 // cause, so the function consults the archive only for causes that predate the live log.
-func (t *twoTiers) effectIndex(ctx context.Context) (effectFinder, bool, error) {
+func (t *tieredLog) effectIndex(ctx context.Context) (effectFinder, bool, error) {
 	recent, complete, err := t.liveLog.effectIndex(ctx)
 	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
 		effects, err := recent(ctx, causes, limit)
@@ -196,7 +196,7 @@ func (t *twoTiers) effectIndex(ctx context.Context) (effectFinder, bool, error) 
 	}, complete, err
 }
 
-func (t *twoTiers) notFound(ctx context.Context, id eventstore.MessageID) error {
+func (t *tieredLog) notFound(ctx context.Context, id eventstore.MessageID) error {
 	if !t.isOld(id) {
 		return t.liveLog.notFound(ctx, id)
 	}
@@ -206,7 +206,7 @@ func (t *twoTiers) notFound(ctx context.Context, id eventstore.MessageID) error 
 	return t.archived.notFound(ctx, id)
 }
 
-func (t *twoTiers) checkRetained(ctx context.Context, p eventstore.Position) error {
+func (t *tieredLog) checkRetained(ctx context.Context, p eventstore.Position) error {
 	if p >= t.logBegin {
 		return t.liveLog.checkRetained(ctx, p)
 	}
@@ -216,7 +216,7 @@ func (t *twoTiers) checkRetained(ctx context.Context, p eventstore.Position) err
 	return t.archived.checkRetained(ctx, p)
 }
 
-func (t *twoTiers) history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error) {
+func (t *tieredLog) history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error) {
 	if !t.inArchive(b) {
 		return t.liveLog.history(ctx, b, after, limit)
 	}
@@ -226,7 +226,7 @@ func (t *twoTiers) history(ctx context.Context, b *beginning, after cursor, limi
 	return t.archived.history(ctx, b, after, limit)
 }
 
-func (t *twoTiers) content(ctx context.Context, b *beginning, m *Message) (time.Time, error) {
+func (t *tieredLog) content(ctx context.Context, b *beginning, m *Message) (time.Time, error) {
 	if !b.archived {
 		if now, err := t.liveLog.content(ctx, b, m); !t.isOld(b.Origin) || !errors.Is(err, pgx.ErrNoRows) {
 			return now, err
@@ -235,13 +235,13 @@ func (t *twoTiers) content(ctx context.Context, b *beginning, m *Message) (time.
 	if err := t.requireArchive(); err != nil {
 		return time.Time{}, err
 	}
-	if err := t.archived.rest.checkErased(b); err != nil {
+	if err := t.archived.recent.checkErased(b); err != nil {
 		return time.Time{}, err
 	}
 	return t.archived.content(ctx, b, m)
 }
 
-func (t *twoTiers) familyEvents(ctx context.Context, list []beginning, limit int) (rows []familyEvent, err error) {
+func (t *tieredLog) familyEvents(ctx context.Context, list []beginning, limit int) (rows []familyEvent, err error) {
 	for _, archived := range []bool{false, true} {
 		var (
 			part    []beginning
@@ -274,7 +274,7 @@ func (t *twoTiers) familyEvents(ctx context.Context, list []beginning, limit int
 	return rows, nil
 }
 
-func (t *twoTiers) copies(
+func (t *tieredLog) copies(
 	ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int,
 ) ([]beginning, error) {
 	if !slices.ContainsFunc(routes, func(r route) bool { return t.isOld(r.parent) }) {
@@ -286,7 +286,7 @@ func (t *twoTiers) copies(
 	return t.archived.copies(ctx, routes, known, after, limit)
 }
 
-func (t *twoTiers) pauses(ctx context.Context, list []beginning) ([][]pause, error) {
+func (t *tieredLog) pauses(ctx context.Context, list []beginning) ([][]pause, error) {
 	pauses, err := t.liveLog.pauses(ctx, list)
 	if err != nil || !slices.ContainsFunc(list, func(b beginning) bool { return t.isOld(b.ID) }) && t.archived == nil {
 		return pauses, err
@@ -303,7 +303,7 @@ func (t *twoTiers) pauses(ctx context.Context, list []beginning) ([][]pause, err
 	return pauses, err
 }
 
-func (t *twoTiers) findRange(ctx context.Context, f *EventsFilter) (positionRange, error) {
+func (t *tieredLog) findRange(ctx context.Context, f *EventsFilter) (positionRange, error) {
 	if f.From >= t.logBegin || t.logBegin == 1 {
 		return t.liveLog.findRange(ctx, f)
 	}
@@ -350,7 +350,7 @@ limit $6`
 // orphansIn returns the newest copy events in a log range whose original messages have been dropped from the log, so
 // that the regular search (findSQL) misses them. It also returns the lowest position down to which the list is
 // complete.
-func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p searchRange) (orphans []Event, low eventstore.Position, err error) {
+func (t *tieredLog) orphansIn(ctx context.Context, f *FindFilter, p searchRange) (orphans []Event, low eventstore.Position, err error) {
 	if p.indexed && f.DedupID != "" { // scan instead: the dedup ID left the index when the original was dropped
 		p.indexed = false
 		if p.positionRange, err = t.q.narrow(ctx, p.positionRange, true); err != nil {
@@ -360,14 +360,14 @@ func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p searchRange) 
 	within, likely := p.toRead()
 	settings := &pgx.Batch{}
 	settings.Queue(customPlanSQL)
-	orphans, err = plannedIn(ctx, t.q.pool, settings, scanEvent, orphansSQL, within.low, within.high, t.logBegin, int32s(f.Channels), likely, MaxLimit)
+	orphans, err = queryInBatch(ctx, t.q.pool, settings, scanEvent, orphansSQL, within.low, within.high, t.logBegin, int32s(f.Channels), likely, MaxLimit)
 	if len(orphans) == MaxLimit {
 		p.low = orphans[MaxLimit-1].Position
 	}
 	return orphans, p.low, err
 }
 
-func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]hit, eventstore.Position, error) {
+func (t *tieredLog) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]hit, eventstore.Position, error) {
 	if all.high < t.logBegin {
 		if err := t.requireArchive(); err != nil {
 			return nil, 0, err
@@ -383,7 +383,7 @@ func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all positionRang
 		return hits, p.low, err
 	}
 	orphans, low, err := t.orphansIn(ctx, f, p)
-	hits = slices.DeleteFunc(hits, func(h hit) bool { return h.at < low })
+	hits = slices.DeleteFunc(hits, func(h hit) bool { return h.position < low })
 	if err != nil || len(orphans) == 0 {
 		return hits, low, err
 	}

@@ -14,15 +14,15 @@ import (
 
 // recentLog supplements archived messages with newer information from the live log, such as later events and erasures.
 type recentLog struct {
-	live   liveLog
-	border eventstore.Position
-	erased []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
+	live     liveLog
+	boundary eventstore.Position
+	erased   []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
 }
 
 // checkSame refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that
 // both have.
 func (r *recentLog) checkSame(ctx context.Context, s *archive.Snapshot) error {
-	first, err := r.live.q.firstSince(ctx, time.Time{}, r.border, s.Last+1)
+	first, err := r.live.q.firstSince(ctx, time.Time{}, r.boundary, s.Last+1)
 	if err != nil || first > s.Last {
 		return err
 	}
@@ -38,7 +38,7 @@ func (r *recentLog) checkSame(ctx context.Context, s *archive.Snapshot) error {
 }
 
 func (r *recentLog) erases(id eventstore.MessageID) bool {
-	if r == nil || eventstore.Position(id) >= r.border {
+	if r == nil || eventstore.Position(id) >= r.boundary {
 		return false
 	}
 	_, found := slices.BinarySearch(r.erased, id)
@@ -99,7 +99,7 @@ func (r *recentLog) history(ctx context.Context, b *beginning, after eventstore.
 		return nil, err
 	}
 	err = r.live.q.eachEvent(ctx, b, func(e Event) bool {
-		if e.Position >= r.border && e.Position > after {
+		if e.Position >= r.boundary && e.Position > after {
 			events = append(events, e)
 		}
 		return len(events) < limit

@@ -89,7 +89,7 @@ func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, err
 		return cmp.Or(cmp.Compare(distance(a.name, search), distance(b.name, search)), cmp.Compare(a.name, b.name))
 	})
 	chosen := selection{limit: limit, ids: []eventstore.ChannelID{}}
-	topology := Topology{Complete: chosen.spread(seeds), Total: len(graph), Hidden: map[string]int{}}
+	topology := Topology{Complete: chosen.walkBreadthFirst(seeds), Total: len(graph), Hidden: map[string]int{}}
 	for _, e := range edges {
 		switch from, to := graph[e.SourceID].chosen, graph[e.TargetID].chosen; {
 		case from && to:
@@ -160,9 +160,9 @@ func (s *selection) add(n *node) bool {
 	return true
 }
 
-// spread walks the graph breadth first, and reports whether it finished. It starts from only a few seed channels at a
+// walkBreadthFirst walks the graph breadth first, and reports whether it finished. It starts from only a few seed channels at a
 // time, so that the limit leaves room for their neighbours.
-func (s *selection) spread(seeds []*node) bool {
+func (s *selection) walkBreadthFirst(seeds []*node) bool {
 	type step struct {
 		*node
 		direction int

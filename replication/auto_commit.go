@@ -17,7 +17,7 @@ const waitersInterval = 25 * time.Millisecond
 // autoCommit makes the subscriber's acks count as commits. Run stores them once a second, and when the subscription ends.
 func (s *Subscription) autoCommit() {
 	s.member.autoCommit.Store(true)
-	s.member.progressed()
+	s.member.signalProgress()
 }
 
 // handledUpTo returns the offset to which acks allow a partition's cursor to advance. Once all deliveries are acked,
@@ -30,8 +30,8 @@ func (s *Subscription) handledUpTo(sh *assignedPartition) eventstore.Offset {
 	return min(sh.acked, read)
 }
 
-// progressed signals that the member may have auto-commits to flush.
-func (m *membership) progressed() {
+// signalProgress signals that the member may have auto-commits to flush.
+func (m *membership) signalProgress() {
 	if m != nil && m.autoCommit.Load() {
 		signal(m.points.progress)
 	}
@@ -87,8 +87,8 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 	}
 	p.mu.Unlock()
 	for _, m := range members {
-		for _, one := range m.due(true) {
-			if one.last >= 0 {
+		for _, one := range m.dueCommits(true) {
+			if one.lastOffset >= 0 {
 				owners[one] = m
 			}
 		}
@@ -112,12 +112,12 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 // the next reader.
 func (c *committer) store(ctx context.Context, batch []*commit) (stored []*commit, err error) {
 	for pause := minBusyBackoff; ; pause *= 2 {
-		verdicts, err := c.settle(ctx, batch)
+		verdicts, err := c.execBatch(ctx, batch)
 		var busy []*commit
 		for _, v := range verdicts {
 			if one := batch[v.Item-1]; v.Code == "" {
 				stored = append(stored, one)
-			} else if v.Code == eventstore.Busy && one.last != renewOnly {
+			} else if v.Code == eventstore.Busy && one.lastOffset != renewOnly {
 				busy = append(busy, one)
 			}
 		}
@@ -132,7 +132,7 @@ func (m *membership) applyCommit(c *commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if l, ok := m.leases[c.partition]; ok && l.id == c.lease {
-		l.next = max(l.next, c.last+1)
+		l.next = max(l.next, c.lastOffset+1)
 		m.leases[c.partition] = l
 	}
 }

@@ -78,16 +78,16 @@ set owner = case when h.free then h.me else c.owner end,
 from held h
 where c.channel_id = $1 and c.name = $2 and c.partition = h.partition`
 
-// take gives a member the wanted partitions that are free. For the others it becomes the successor, and takes them once
+// acquirePartitions gives a member the wanted partitions that are free. For the others it becomes the successor, and takes them once
 // their owners have stopped reading. A partition that has changed since the last poll is left alone.
-func (p *Points) take(ctx context.Context, m *membership, wanted []cursorState) error {
+func (p *Points) acquirePartitions(ctx context.Context, m *membership, wanted []cursorState) error {
 	partitions, leases := make([]int16, len(wanted)), make([]int64, len(wanted))
 	for i, c := range wanted {
 		partitions[i], leases[i] = int16(c.Partition), int64(c.Lease)
 	}
-	tag, err := p.pool.Exec(ctx, takeCursorsSQL, m.channel, m.point, partitions, leases, m.member, p.broker, m.joined, leaseTime)
+	tag, err := p.pool.Exec(ctx, takeCursorsSQL, m.channel, m.point, partitions, leases, m.member, p.broker, m.memberNumber, leaseTime)
 	if tag.RowsAffected() > 0 {
-		p.poke() // the next poll picks up the result
+		p.wakeUp() // the next poll picks up the result
 	}
 	return eventstore.FromPg(err)
 }
@@ -125,7 +125,7 @@ func (p *Points) release(ctx context.Context, members, leaving []*membership) er
 	)
 	add := func(m *membership, partition *int16) {
 		channels, points = append(channels, int32(m.channel)), append(points, m.point)
-		joins, partitions = append(joins, int64(m.joined)), append(partitions, partition)
+		joins, partitions = append(joins, int64(m.memberNumber)), append(partitions, partition)
 	}
 	for _, m := range members {
 		for _, partition := range m.stopped() {

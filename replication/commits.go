@@ -43,41 +43,41 @@ type committer struct {
 	queue   []*commit
 	running bool
 
-	shared bool // the last flush had several callers; only flushAll uses it
+	lastFlushShared bool // the last flush had several callers; only flushAll uses it
 }
 
 // commit is the progress of one caller in one partition, or in all partitions.
 type commit struct {
-	channel   eventstore.ChannelID
-	stream    string // for error messages
-	point     string
-	partition int
-	last      eventstore.Offset   // the last processed offset
-	epoch     eventstore.Position // expected epoch of the stream; 0: any
-	lease     eventstore.Position // the reader's lease; 0 for an operator's commit
-	actor     string
+	channel    eventstore.ChannelID
+	stream     string // for error messages
+	point      string
+	partition  int
+	lastOffset eventstore.Offset   // the last processed offset
+	epoch      eventstore.Position // expected epoch of the stream; 0: any
+	lease      eventstore.Position // the reader's lease; 0 for an operator's commit
+	actor      string
 
 	generation eventstore.Position // the point's generation when the message was delivered; 0: any
 	reader     eventstore.Position // the subscription that got the message; 0: any
 	floor      eventstore.Offset   // the commit counts only if the cursor has reached this offset
 
-	done  chan struct{}
-	err   error
-	pause time.Duration // backoff before the next attempt
-	left  chan struct{} // closed when the caller no longer waits
+	done      chan struct{}
+	err       error
+	pause     time.Duration // backoff before the next attempt
+	abandoned chan struct{} // closed when the caller no longer waits
 }
 
 // submit waits for the flush that contains the commit. If a flush fails because of the
 // database, the committer repeats it as long as a caller waits. If ctx ends first, the
 // caller does not know whether the commit was made.
 func (c *committer) submit(ctx context.Context, mine *commit) error {
-	mine.done, mine.left = make(chan struct{}), make(chan struct{})
+	mine.done, mine.abandoned = make(chan struct{}), make(chan struct{})
 	c.enqueue(mine)
 	select {
 	case <-mine.done:
 		return mine.err
 	case <-ctx.Done():
-		close(mine.left)
+		close(mine.abandoned)
 		return ctx.Err()
 	}
 }
@@ -98,7 +98,7 @@ func (c *committer) flushAll() {
 	var batch []*commit
 	task := supervise.Task{Name: "commit points", Logger: c.logger, Backoff: supervise.Backoff{Min: minFlushBackoff, Max: maxFlushBackoff}}
 	delay := minFlushBackoff
-	if c.shared {
+	if c.lastFlushShared {
 		<-time.After(firstFlushDelay)
 	}
 	for {
@@ -108,7 +108,7 @@ func (c *committer) flushAll() {
 		err := c.flush(batch)
 		switch {
 		case err == nil:
-			if c.shared = len(batch) > 1; c.shared {
+			if c.lastFlushShared = len(batch) > 1; c.lastFlushShared {
 				<-time.After(flushPause)
 			}
 			task.Report(nil)
@@ -140,7 +140,7 @@ func pause(batch []*commit, delay time.Duration) {
 	}
 	select {
 	case <-timer.C:
-	case <-batch[0].left:
+	case <-batch[0].abandoned:
 	}
 }
 
@@ -151,13 +151,13 @@ func (c *committer) fill(batch []*commit) []*commit {
 	defer c.mu.Unlock()
 	var full []*commit
 	for _, one := range batch {
-		if !one.gone() {
+		if !one.isAbandoned() {
 			full = append(full, one)
 		}
 	}
 	n := 0
 	for ; n < len(c.queue) && len(full) < flushRows; n++ {
-		if one := c.queue[n]; !one.gone() {
+		if one := c.queue[n]; !one.isAbandoned() {
 			full = append(full, one)
 		}
 	}
@@ -168,9 +168,9 @@ func (c *committer) fill(batch []*commit) []*commit {
 	return full
 }
 
-func (c *commit) gone() bool {
+func (c *commit) isAbandoned() bool {
 	select {
-	case <-c.left:
+	case <-c.abandoned:
 		return true
 	default:
 		return false
@@ -201,7 +201,7 @@ func (c *committer) flushEach(batch []*commit, err error) (again []*commit) {
 func (c *committer) flush(batch []*commit) error {
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
-	verdicts, err := c.settle(ctx, batch)
+	verdicts, err := c.execBatch(ctx, batch)
 	if err != nil {
 		return err
 	}
@@ -239,10 +239,10 @@ type commitResult struct {
 	Resume eventstore.Offset
 }
 
-// settle runs the statement for a batch of commits. The parameters have Go types that pgx
+// execBatch runs the statement for a batch of commits. The parameters have Go types that pgx
 // can encode without describing the statement, because a transaction pooler may not allow
 // the description.
-func (c *committer) settle(ctx context.Context, batch []*commit) ([]commitResult, error) {
+func (c *committer) execBatch(ctx context.Context, batch []*commit) ([]commitResult, error) {
 	n := len(batch)
 	channels, points, partitions := make([]int32, n), make([]string, n), make([]int16, n)
 	lasts, epochs, leases, actors := make([]*int64, n), make([]*int64, n), make([]*int64, n), make([]*string, n)
@@ -251,8 +251,8 @@ func (c *committer) settle(ctx context.Context, batch []*commit) ([]commitResult
 		generations[i], floors[i], readers[i] = nullIfZero(int64(one.generation)), int64(one.floor), nullIfZero(int64(one.reader))
 		channels[i], points[i], partitions[i] = int32(one.channel), one.point, int16(one.partition)
 		epochs[i], leases[i], actors[i] = nullIfZero(int64(one.epoch)), nullIfZero(int64(one.lease)), nullIfZero(one.actor)
-		if one.last != renewOnly {
-			lasts[i] = new(int64(one.last))
+		if one.lastOffset != renewOnly {
+			lasts[i] = new(int64(one.lastOffset))
 		}
 	}
 	return queryStructs[commitResult](ctx, c.pool, commitPointsSQL, channels, points, partitions, lasts, epochs, leases, actors, leaseTime, generations, floors, readers)
@@ -281,10 +281,10 @@ func (c *commit) refusal(v commitResult) error {
 			v.Epoch.String() + ", not " + c.epoch.String() + "."
 		e.Resume = resume
 	case eventstore.OffsetAhead:
-		e.Message = "Stream " + c.stream + " ends before offset " + v.Resume.String() + "; " + c.last.String() + " is ahead."
+		e.Message = "Stream " + c.stream + " ends before offset " + v.Resume.String() + "; " + c.lastOffset.String() + " is ahead."
 		e.Resume = resume
 	case eventstore.CommitBehind:
-		e.Message = "Point " + c.point + " is at offset " + v.Resume.String() + " already, and " + c.last.String() +
+		e.Message = "Point " + c.point + " is at offset " + v.Resume.String() + " already, and " + c.lastOffset.String() +
 			" lies before it: only a reset moves it back."
 		e.Resume = resume
 	case eventstore.PointMoved:

@@ -42,15 +42,15 @@ func deliveredRowOfPage(p streamlog.Page) deliveredRow {
 	return deliveredRowOf(last)
 }
 
-// note records m as the newest delivered log row. After a possible failover (a new generation), it keeps the previous
+// recordDelivered records m as the newest delivered log row. After a possible failover (a new generation), it keeps the previous
 // row until the hub has verified that the log still has it. The caller holds mu.
-func (r *ring) note(m deliveredRow, generation int) {
-	if m.position != 0 && r.synced >= generation && (r.lastDelivered.position == 0 || m.offset > r.lastDelivered.offset) {
+func (r *ring) recordDelivered(m deliveredRow, generation int) {
+	if m.position != 0 && r.syncedGeneration >= generation && (r.lastDelivered.position == 0 || m.offset > r.lastDelivered.offset) {
 		r.lastDelivered = m
 	}
 }
 
-func (r *ring) marked() deliveredRow {
+func (r *ring) lastDeliveredRow() deliveredRow {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.lastDelivered
@@ -83,7 +83,7 @@ func (h *Hub) failReplaced(ctx context.Context, r *ring, s streamState, m delive
 
 // firstReplaced returns the first offset at which the ring buffer and the log differ, as far as it can read the log.
 func (h *Hub) firstReplaced(ctx context.Context, r *ring, s streamState, m deliveredRow) eventstore.Offset {
-	held := r.held()
+	held := r.bufferedMessages()
 	if len(held) == 0 {
 		return m.offset
 	}
@@ -104,8 +104,8 @@ func (h *Hub) firstReplaced(ctx context.Context, r *ring, s streamState, m deliv
 	return m.offset
 }
 
-// held returns the messages of the ring up to the first empty slot.
-func (r *ring) held() []*eventstore.StreamMessage {
+// bufferedMessages returns the messages of the ring up to the first empty slot.
+func (r *ring) bufferedMessages() []*eventstore.StreamMessage {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	var held []*eventstore.StreamMessage

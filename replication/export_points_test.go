@@ -40,7 +40,7 @@ func (p *Points) Join(ctx context.Context, r eventstore.SubscribeRequest) (Membe
 func (m Member) By(leases map[int]eventstore.Position) Member { return Member{m.membership, leases} }
 
 // Joined returns the member's number.
-func (m Member) Joined() eventstore.Position { return m.joined }
+func (m Member) Joined() eventstore.Position { return m.memberNumber }
 
 // Resumed reports whether the point existed before.
 func (m Member) Resumed() bool { return m.resumed }
@@ -54,7 +54,7 @@ func (m Member) Name() string { return m.member }
 // Next returns the next offset of each partition. The reader gives up the partitions that
 // the member has lost.
 func (m Member) Next() (map[int]eventstore.Offset, error) {
-	held, err := m.held()
+	held, err := m.readableLeases()
 	next := map[int]eventstore.Offset{}
 	clear(m.by)
 	for p, l := range held {

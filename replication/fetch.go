@@ -34,9 +34,9 @@ func (s *Subscription) read(below eventstore.Offset) {
 	}
 }
 
-// turnPage replaces a finished page by the page that was read meanwhile, and starts reading
+// advancePage replaces a finished page by the page that was read meanwhile, and starts reading
 // the next page.
-func (s *Subscription) turnPage() error {
+func (s *Subscription) advancePage() error {
 	if len(s.page) > 0 {
 		return nil
 	}
@@ -59,7 +59,7 @@ func (s *Subscription) turnPage() error {
 		s.page, s.cursor = nil, streamlog.Cursor{Channel: s.stream.channel, Next: next}
 		return nil
 	}
-	s.ring.apply(func() { s.ring.note(deliveredRowOfPage(result.page), result.generation) })
+	s.ring.apply(func() { s.ring.recordDelivered(deliveredRowOfPage(result.page), result.generation) })
 	if base := s.ring.span().base; s.cursor.Next < base && s.hub.pageLimit() == pageBytes {
 		s.read(base)
 	}
@@ -69,7 +69,7 @@ func (s *Subscription) turnPage() error {
 // release subtracts the bytes of a page that the subscription no longer holds. The caller holds mu.
 func (s *Subscription) release(bytes int) {
 	if !s.closeCalled {
-		s.held -= bytes
+		s.chargedBytes -= bytes
 		s.hub.pagesBytes.Add(-int64(bytes))
 	}
 }
@@ -86,7 +86,7 @@ func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below even
 	defer s.hub.reads.end()
 	var pause time.Duration
 	for ctx.Err() == nil {
-		generation, _ := s.hub.now()
+		generation, _ := s.hub.tailState()
 		p, err := s.readPage(ctx, &c, below)
 		if ctx.Err() != nil {
 			return
@@ -96,7 +96,7 @@ func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below even
 			s.receivePage(&pageResult{page: p, cursor: c, generation: generation})
 			return
 		case err == nil:
-			pause = unseenBackoff.Next(pause)
+			pause = visibilityBackoff.Next(pause)
 		case transient(err):
 			pause = retryBackoff.Next(pause)
 			s.hub.config.Logger.Debug("read for a subscriber", "stream", s.stream.name, "error", err)
@@ -138,7 +138,7 @@ func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below 
 		first = &state.first
 	}
 	if *first > from {
-		return streamlog.Page{}, offsetGone(s.stream.name, from, s.at(*first))
+		return streamlog.Page{}, offsetGone(s.stream.name, from, s.positionAt(*first))
 	}
 	return p, nil
 }
@@ -158,11 +158,11 @@ func (s *Subscription) receivePage(result *pageResult) {
 	s.mu.Lock()
 	if !s.closeCalled {
 		s.result = result
-		s.held += result.page.Bytes
+		s.chargedBytes += result.page.Bytes
 		s.hub.pagesBytes.Add(int64(result.page.Bytes))
 	}
 	s.mu.Unlock()
-	signal(s.arrived)
+	signal(s.pageArrived)
 }
 
 // reads counts the running reads, and refuses new ones after stop.

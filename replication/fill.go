@@ -16,8 +16,8 @@ const (
 )
 
 var (
-	// unseenBackoff waits for a commit that is in the write-ahead log, but not visible to transactions yet.
-	unseenBackoff = supervise.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
+	// visibilityBackoff waits for a commit that is in the write-ahead log, but not visible to transactions yet.
+	visibilityBackoff = supervise.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	// retryBackoff waits while the database is unavailable.
 	retryBackoff = supervise.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 )
@@ -29,9 +29,9 @@ func (h *Hub) Poke(channels ...eventstore.ChannelID) {
 	for _, id := range channels {
 		switch {
 		case id == eventstore.AnyChannel:
-			h.pokedAll, some = true, true
+			h.fullPollRequested, some = true, true
 		case h.rings[id] != nil && !h.live:
-			h.poked[id], some = true, true
+			h.pollRequested[id], some = true, true
 		}
 	}
 	h.mu.Unlock()
@@ -45,7 +45,7 @@ func (h *Hub) Closed(channel eventstore.ChannelID) {
 	h.mu.Lock()
 	read := h.rings[channel] != nil
 	if read {
-		h.poked[channel] = true
+		h.pollRequested[channel] = true
 	}
 	h.mu.Unlock()
 	if read {
@@ -64,7 +64,7 @@ func signal(c chan struct{}) {
 func (h *Hub) watch(ctx context.Context) error {
 	for last := time.Now(); ; {
 		every := watchInterval
-		if _, live := h.now(); !live && h.config.Notifier != nil {
+		if _, live := h.tailState(); !live && h.config.Notifier != nil {
 			every = h.config.Notifier.LookEvery()
 		}
 		select {
@@ -78,7 +78,7 @@ func (h *Hub) watch(ctx context.Context) error {
 			last = time.Now()
 		}
 		asking, cancel := context.WithTimeout(ctx, pollTimeout)
-		err := h.pollStreams(asking, h.due(all, all && every == watchInterval && !h.scan.Due(asking, h.config.Pool, h.ringCount())))
+		err := h.pollStreams(asking, h.streamsToPoll(all, all && every == watchInterval && !h.scan.Due(asking, h.config.Pool, h.ringCount())))
 		cancel()
 		if err != nil && ctx.Err() == nil {
 			h.config.Logger.Debug("look where streams end", "error", err) // the next poll retries
@@ -92,24 +92,24 @@ func (h *Hub) ringCount() int {
 	return len(h.rings)
 }
 
-// due returns the streams to poll now. If the log has not advanced, a full poll skips the streams whose ring buffers
+// streamsToPoll returns the streams to poll now. If the log has not advanced, a full poll skips the streams whose ring buffers
 // already matched the database.
-func (h *Hub) due(all, still bool) (channels []int32) {
+func (h *Hub) streamsToPoll(all, still bool) (channels []int32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if all || h.pokedAll {
+	if all || h.fullPollRequested {
 		for id, r := range h.rings {
-			if !still || h.pokedAll || h.poked[id] || !r.agreed || r.checkedGeneration != h.generation {
+			if !still || h.fullPollRequested || h.pollRequested[id] || !r.matchedDatabase || r.checkedGeneration != h.generation {
 				channels = append(channels, int32(id))
 			}
 		}
 	} else {
-		for id := range h.poked {
+		for id := range h.pollRequested {
 			channels = append(channels, int32(id))
 		}
 	}
-	clear(h.poked)
-	h.pokedAll = false
+	clear(h.pollRequested)
+	h.fullPollRequested = false
 	return channels
 }
 
@@ -118,11 +118,11 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 	if len(channels) == 0 {
 		return nil
 	}
-	generation, live := h.now()
+	generation, live := h.tailState()
 	rings, marks := make([]*ring, len(channels)), make([]deliveredRow, len(channels))
 	for i, id := range channels {
 		if r := h.ringOf(eventstore.ChannelID(id)); r != nil {
-			rings[i], marks[i], r.agreed = r, r.marked(), false
+			rings[i], marks[i], r.matchedDatabase = r, r.lastDeliveredRow(), false
 		}
 	}
 	states, err := streamStates(ctx, h.config.Pool, channels, marks)
@@ -143,7 +143,7 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 		}
 		s, m := byChannel[r.channel], marks[i] // zero state if a restore has removed the stream
 		if r.epochIsStale(s) {
-			if err := h.restored(ctx, r); err != nil {
+			if err := h.failAfterRestore(ctx, r); err != nil {
 				return err
 			}
 			continue
@@ -154,10 +154,10 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 		}
 		h.applyState(r, s, m, generation, live)
 		r.mu.RLock()
-		r.agreed, r.checkedGeneration = r.end == s.end && s.hasAllDelivered(m), generation
+		r.matchedDatabase, r.checkedGeneration = r.end == s.end && s.hasAllDelivered(m), generation
 		r.mu.RUnlock()
 		if r.invisibleTooLong(s.end, time.Now(), h.config.LostAfter) {
-			if err := h.settle(ctx, r, s); err != nil {
+			if err := h.detectLostCommits(ctx, r, s); err != nil {
 				return err
 			}
 		}
@@ -208,7 +208,7 @@ func (h *Hub) ringOf(channel eventstore.ChannelID) *ring {
 	return h.rings[channel]
 }
 
-func (h *Hub) now() (generation int, live bool) {
+func (h *Hub) tailState() (generation int, live bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.generation, h.live
@@ -217,17 +217,17 @@ func (h *Hub) now() (generation int, live bool) {
 // sync makes sure that the stream's end offset has been queried for a ring buffer since the WAL tail last started or
 // stopped, or a poll failed.
 func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
-	generation, live := h.now()
+	generation, live := h.tailState()
 	if r.isSynced(generation) {
 		return nil
 	}
-	of := r.marked()
+	of := r.lastDeliveredRow()
 	state, err := streamByID(ctx, h.config.Pool, name, r.channel, of)
 	if err != nil {
 		return err
 	}
 	if r.epochIsStale(state) {
-		if err := h.restored(ctx, r); err != nil {
+		if err := h.failAfterRestore(ctx, r); err != nil {
 			return err
 		}
 		return r.endError()
@@ -254,11 +254,11 @@ func (h *Hub) applyState(r *ring, s streamState, m deliveredRow, generation int,
 		r.closed, r.final = s.closed, s.end
 		late := r.lagging && r.end < s.end
 		r.lagging = r.end < s.end
-		if !live || r.synced < generation || late {
+		if !live || r.syncedGeneration < generation || late {
 			r.extend(s.end)
 		}
 		if s.hasAllDelivered(m) {
-			r.synced = max(r.synced, generation)
+			r.syncedGeneration = max(r.syncedGeneration, generation)
 		}
 	})
 	if r.hasHoles() {
@@ -285,7 +285,7 @@ func (h *Hub) fillRings(ctx context.Context) error {
 			return nil
 		case <-h.fills:
 		}
-		if r := h.take(); r != nil {
+		if r := h.nextRingToFill(); r != nil {
 			if pause := h.fill(ctx, r); pause > 0 {
 				time.AfterFunc(pause, func() { h.release(r) })
 			} else {
@@ -295,8 +295,8 @@ func (h *Hub) fillRings(ctx context.Context) error {
 	}
 }
 
-// take dequeues the ring buffer that has waited longest for its missing messages.
-func (h *Hub) take() *ring {
+// nextRingToFill dequeues the ring buffer that has waited longest for its missing messages.
+func (h *Hub) nextRingToFill() *ring {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.queue) == 0 {
@@ -331,7 +331,7 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 	c.After(before)
 	reading, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	generation, _ := h.now()
+	generation, _ := h.tailState()
 	if err := h.sync(reading, r, ""); err != nil || !r.isSynced(generation) {
 		r.backoff = retryBackoff.Next(r.backoff)
 		return r.backoff
@@ -344,12 +344,12 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 		}
 		r.backoff = retryBackoff.Next(r.backoff)
 	case len(p.Messages) == 0:
-		r.backoff = unseenBackoff.Next(r.backoff)
+		r.backoff = visibilityBackoff.Next(r.backoff)
 	default:
 		r.backoff = 0
 		r.apply(func() {
 			r.put(p.Messages)
-			r.note(deliveredRowOfPage(p), generation)
+			r.recordDelivered(deliveredRowOfPage(p), generation)
 		})
 	}
 	return r.backoff

@@ -15,7 +15,7 @@ const (
 	maintenanceInterval = time.Second           // polling interval for changes made by other brokers
 	minPollInterval     = 20 * time.Millisecond // minimum interval between polls
 	leaseTime           = 10 * time.Second      // how long a member keeps a partition after it has renewed its lease
-	renewBelow          = 7 * time.Second       // a lease is renewed when less than this remains
+	renewThreshold      = 7 * time.Second       // a lease is renewed when less than this remains
 	leaseMargin         = 4 * time.Second       // a member stops reading this long before the end of its lease
 	maintenanceTimeout  = 5 * time.Second       // timeout of one iteration of Run's maintenance loop
 	leaveTimeout        = 2 * time.Second       // timeout for releasing partitions at shutdown
@@ -78,8 +78,8 @@ func (p *Points) releaseAll(ctx context.Context) error {
 	return nil
 }
 
-// poke wakes Run.
-func (p *Points) poke() {
+// wakeUp wakes Run.
+func (p *Points) wakeUp() {
 	select {
 	case p.wake <- struct{}{}:
 	default:
@@ -125,7 +125,7 @@ func (p *Points) maintainLeases(ctx context.Context, move bool) error {
 func (p *Points) renew(ctx context.Context, members, leaving []*membership, move bool) error {
 	var due []*commit
 	for _, m := range members {
-		due = append(due, m.due(move)...)
+		due = append(due, m.dueCommits(move)...)
 	}
 	p.mu.Lock()
 	for _, m := range leaving {
@@ -141,7 +141,7 @@ func (p *Points) renew(ctx context.Context, members, leaving []*membership, move
 		return err
 	}
 	for _, one := range due { // one invalid renewal must not cost the other members their leases
-		_, err := p.commits.settle(ctx, []*commit{one})
+		_, err := p.commits.execBatch(ctx, []*commit{one})
 		if err != nil {
 			p.logger.Warn("renew the lease of a partition", "point", one.point, "partition", one.partition, "error", err)
 		}
@@ -223,7 +223,7 @@ func (p *Points) refreshMembers(ctx context.Context, members, leaving []*members
 	}
 	for _, m := range members {
 		if wanted := m.applyCursors(asked, cursors[items[point{m.channel, m.point}]]); len(wanted) > 0 {
-			err = errors.Join(err, p.take(ctx, m, wanted))
+			err = errors.Join(err, p.acquirePartitions(ctx, m, wanted))
 		} else if m.hasEnded() {
 			m.leave() // otherwise the broker's heartbeat would keep the ended member's leases alive
 		}
@@ -234,7 +234,7 @@ func (p *Points) refreshMembers(ctx context.Context, members, leaving []*members
 // forget removes a member that has left and has no partitions any more.
 func (p *Points) forget(m *membership, cursors []cursorState) {
 	for _, c := range cursors {
-		if c.Owner == m.joined || c.Successor == m.joined {
+		if c.Owner == m.memberNumber || c.Successor == m.memberNumber {
 			return
 		}
 	}

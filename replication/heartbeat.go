@@ -41,12 +41,12 @@ func (p *Points) heartbeat(ctx context.Context, members []*membership) error {
 		leases     []int64
 	)
 	for _, m := range members {
-		if since == 0 || m.joined < since {
-			since = m.joined
+		if since == 0 || m.memberNumber < since {
+			since = m.memberNumber
 		}
 		m.mu.Lock()
 		for partition, l := range m.leases {
-			if left := time.Until(l.until); left < leaseMargin || left >= renewBelow {
+			if left := time.Until(l.until); left < leaseMargin || left >= renewThreshold {
 				continue
 			}
 			if due = true; !l.idle {

@@ -54,9 +54,9 @@ func (c HubConfig) withDefaults() HubConfig {
 	return c
 }
 
-// fillers is the number of goroutines that read missing messages for rings. They do not
+// fillWorkers is the number of goroutines that read missing messages for rings. They do not
 // count as Readers.
-const fillers = 2
+const fillWorkers = 2
 
 // stagedBytes is how many bytes of messages the hub buffers from the WAL tail before it flushes them without being
 // asked.
@@ -77,25 +77,25 @@ type Hub struct {
 	pagesBytes atomic.Int64
 	delivered  atomic.Int64 // messages that subscriptions returned
 
-	mu         sync.Mutex
-	rings      map[eventstore.ChannelID]*ring
-	ends       map[eventstore.ChannelID]eventstore.Offset // end offsets of unsubscribed streams, as seen in the WAL
-	deliveries map[eventstore.ChannelID]*atomic.Int64     // delivered, by stream; an entry outlives its ring
-	generation int                                        // incremented when the tail starts or stops, or a poll fails
-	live       bool
-	poked      map[eventstore.ChannelID]bool
-	pokedAll   bool
-	queue      []*ring // rings that wait for their missing messages to be loaded
-	stopped    bool
+	mu                sync.Mutex
+	rings             map[eventstore.ChannelID]*ring
+	endOffsets        map[eventstore.ChannelID]eventstore.Offset // end offsets of unsubscribed streams, as seen in the WAL
+	deliveries        map[eventstore.ChannelID]*atomic.Int64     // delivered, by stream; an entry outlives its ring
+	generation        int                                        // incremented when the tail starts or stops, or a poll fails
+	live              bool
+	pollRequested     map[eventstore.ChannelID]bool
+	fullPollRequested bool
+	queue             []*ring // rings that wait for their missing messages to be loaded
+	stopped           bool
 
 	erased  eventstore.Position // last message.erased event seen; only watch uses it
 	indexed eventstore.Position // last stream.indexed event seen; only watch uses it
 	scan    quiet.Scan          // decides when to poll all streams; only watch uses it
 
 	// Only the tail's goroutine uses these fields.
-	dirty   []*ring
-	staged  int // size of the staged messages in bytes
-	flushes int64
+	dirty       []*ring
+	bytesStaged int // size of the staged messages in bytes
+	flushes     int64
 }
 
 // NewHub returns a hub. It serves subscriptions after Run has been called.
@@ -103,15 +103,15 @@ func NewHub(config HubConfig) *Hub {
 	config = config.withDefaults()
 	base, halt := context.WithCancel(context.Background())
 	h := &Hub{
-		newContext: func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
-		halt:       halt,
-		config:     config,
-		readers:    make(chan struct{}, config.Readers),
-		pollNow:    make(chan struct{}, 1),
-		fills:      make(chan struct{}, 1),
-		rings:      map[eventstore.ChannelID]*ring{},
-		ends:       map[eventstore.ChannelID]eventstore.Offset{},
-		poked:      map[eventstore.ChannelID]bool{},
+		newContext:    func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
+		halt:          halt,
+		config:        config,
+		readers:       make(chan struct{}, config.Readers),
+		pollNow:       make(chan struct{}, 1),
+		fills:         make(chan struct{}, 1),
+		rings:         map[eventstore.ChannelID]*ring{},
+		endOffsets:    map[eventstore.ChannelID]eventstore.Offset{},
+		pollRequested: map[eventstore.ChannelID]bool{},
 
 		deliveries: map[eventstore.ChannelID]*atomic.Int64{},
 	}
@@ -125,7 +125,7 @@ func NewHub(config HubConfig) *Hub {
 func (h *Hub) Run(ctx context.Context) error {
 	var group errgroup.Group
 	group.Go(func() error { return h.watch(ctx) })
-	for range fillers {
+	for range fillWorkers {
 		group.Go(func() error { return h.fillRings(ctx) })
 	}
 	err := group.Wait()
@@ -171,7 +171,7 @@ func (h *Hub) tailChanged(live bool) {
 	h.mu.Lock()
 	h.live = live
 	if !live {
-		clear(h.ends) // the next tail may read a restored database
+		clear(h.endOffsets) // the next tail may read a restored database
 	}
 	h.generation++
 	h.mu.Unlock()
@@ -192,10 +192,10 @@ func (h *Hub) ringOrRecordEnd(channel eventstore.ChannelID, end eventstore.Offse
 	defer h.mu.Unlock()
 	r := h.rings[channel]
 	if r == nil {
-		if len(h.ends) >= maxEnds {
-			clear(h.ends) // safe: a new subscription gets the end offset from the next poll
+		if len(h.endOffsets) >= maxEnds {
+			clear(h.endOffsets) // safe: a new subscription gets the end offset from the next poll
 		}
-		h.ends[channel] = max(h.ends[channel], end)
+		h.endOffsets[channel] = max(h.endOffsets[channel], end)
 	}
 	return r
 }
@@ -208,7 +208,7 @@ func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage)
 	}
 	h.markDirty(r)
 	r.staged = append(r.staged, m)
-	if h.staged += m.Size(); h.staged > stagedBytes {
+	if h.bytesStaged += m.Size(); h.bytesStaged > stagedBytes {
 		h.Flush()
 	}
 }
@@ -240,14 +240,14 @@ func (h *Hub) unstage(r *ring) {
 		return
 	}
 	ended := false
-	generation, _ := h.now()
+	generation, _ := h.tailState()
 	r.apply(func() {
 		last := r.staged[len(r.staged)-1]
-		if r.synced < generation {
+		if r.syncedGeneration < generation {
 			r.extend(last.Offset + 1) // only reserve slots, to be loaded once the ring is verified against the table
 		} else {
 			r.put(r.staged)
-			r.note(deliveredRowOf(last), generation)
+			r.recordDelivered(deliveredRowOf(last), generation)
 		}
 		r.lastWrite = h.flushes
 		ended = r.err != nil
@@ -272,7 +272,7 @@ func (h *Hub) Flush() {
 		}
 	}
 	clear(h.dirty)
-	h.dirty, h.staged = h.dirty[:0], 0
+	h.dirty, h.bytesStaged = h.dirty[:0], 0
 	h.shrink()
 }
 
@@ -317,12 +317,12 @@ func (h *Hub) attach(s streamState) (*ring, error) {
 	r := h.rings[channel]
 	if r == nil {
 		r = &ring{
-			channel: channel, name: s.name, epoch: s.epoch, total: &h.ringsBytes, ended: make(chan struct{}), synced: -1,
+			channel: channel, name: s.name, epoch: s.epoch, total: &h.ringsBytes, ended: make(chan struct{}), syncedGeneration: -1,
 			limits: ringLimits{messages: h.config.RingMessages, bytes: h.config.RingBytes}, delivered: h.deliveryCounter(channel),
 		}
-		if end, ok := h.ends[channel]; ok {
+		if end, ok := h.endOffsets[channel]; ok {
 			r.extend(end)
-			delete(h.ends, channel)
+			delete(h.endOffsets, channel)
 		}
 		h.rings[channel] = r
 	}
@@ -342,11 +342,11 @@ func (h *Hub) detach(r *ring) {
 		delete(h.rings, r.channel)
 	}
 	r.apply(func() {
-		if h.live && r.anchored && r.err == nil {
-			if len(h.ends) >= maxEnds {
-				clear(h.ends)
+		if h.live && r.hasOffsets && r.err == nil {
+			if len(h.endOffsets) >= maxEnds {
+				clear(h.endOffsets)
 			}
-			h.ends[r.channel] = r.end
+			h.endOffsets[r.channel] = r.end
 		}
 		r.evict(r.end)
 		r.slots = nil

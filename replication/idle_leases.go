@@ -21,10 +21,10 @@ where h.broker = $1 and h.since <= $2 and $5 = (
 
 // idlePoints are points whose partition leases are all kept alive by this broker's heartbeat.
 type idlePoints struct {
-	channels   []int32
-	names      []string
-	partitions int
-	since      eventstore.Position // member number of the oldest member
+	channels     []int32
+	names        []string
+	partitions   int
+	oldestMember eventstore.Position // member number of the oldest member
 }
 
 // idlePointsOf returns the points of the members, if all of them are idle.
@@ -41,13 +41,13 @@ func idlePointsOf(members []*membership) (idle idlePoints, all bool) {
 			idle.channels, idle.names = append(idle.channels, int32(m.channel)), append(idle.names, m.point)
 			idle.partitions += m.partitions
 		}
-		if idle.since == 0 || m.joined < idle.since {
-			idle.since = m.joined
+		if idle.oldestMember == 0 || m.memberNumber < idle.oldestMember {
+			idle.oldestMember = m.memberNumber
 		}
 		m.mu.Lock()
 		all = all && !m.wantsMore
 		for _, l := range m.leases {
-			if l.idle && !l.wanted && time.Until(l.until) >= leaseMargin {
+			if l.idle && !l.handoverRequested && time.Until(l.until) >= leaseMargin {
 				leases++
 			}
 		}
@@ -70,7 +70,7 @@ func (p *Points) stillIdle(ctx context.Context, members []*membership) bool {
 	}
 	var left time.Duration
 	asked := time.Now()
-	err := p.pool.QueryRow(ctx, stillIdleSQL, p.broker, int64(idle.since), idle.channels, idle.names, idle.partitions).Scan(&left)
+	err := p.pool.QueryRow(ctx, stillIdleSQL, p.broker, int64(idle.oldestMember), idle.channels, idle.names, idle.partitions).Scan(&left)
 	if err != nil {
 		return false // the leases changed or the query failed; the full poll handles both cases
 	}

@@ -48,11 +48,11 @@ select exists (
       and l.granted
 )`
 
-// settle decides whether messages that were seen in the WAL but are missing from the log table are lost. If so, it
+// detectLostCommits decides whether messages that were seen in the WAL but are missing from the log table are lost. If so, it
 // fails and discards the ring buffer, and new subscriptions read the table. It does nothing while a publish holds the
 // stream's lock. A publish becomes visible before it releases that lock, so the end offset is queried again after the
 // lock check.
-func (h *Hub) settle(ctx context.Context, r *ring, s streamState) error {
+func (h *Hub) detectLostCommits(ctx context.Context, r *ring, s streamState) error {
 	var publishing bool
 	if err := h.config.Pool.QueryRow(ctx, publishingSQL, r.channel).Scan(&publishing); err != nil || publishing {
 		return err
@@ -64,7 +64,7 @@ func (h *Hub) settle(ctx context.Context, r *ring, s streamState) error {
 	h.config.Logger.Error("a stream has lost committed messages: its subscriptions end",
 		"stream", s.name, "told", r.span().end, "end", again.end)
 	h.forget(r)
-	r.fail(lost(s.name, eventstore.StreamPosition{Epoch: again.epoch, Offset: again.end}))
+	r.fail(lostCommitsError(s.name, eventstore.StreamPosition{Epoch: again.epoch, Offset: again.end}))
 	return nil
 }
 
@@ -77,7 +77,7 @@ func (h *Hub) forget(r *ring) {
 	}
 }
 
-func lost(name string, end eventstore.StreamPosition) *eventstore.Error {
+func lostCommitsError(name string, end eventstore.StreamPosition) *eventstore.Error {
 	e := eventstore.NewError(eventstore.OffsetAhead,
 		"The database has lost committed messages of the stream %q, from offset %d on: a standby without them was promoted, "+
 			"or the database crashed without fsync. Continue from there, and check what happened to the lost messages.", name, end.Offset)
@@ -97,6 +97,6 @@ func (s *Subscription) endedBy(err error) error {
 		return err
 	}
 	mine := *e
-	mine.Resume = new(s.at(next))
+	mine.Resume = new(s.positionAt(next))
 	return &mine
 }

@@ -26,10 +26,10 @@ type membership struct {
 	// partitions is the number of the point's partitions; 1 without a group.
 	partitions int
 	// resumed reports whether the point existed before.
-	resumed    bool
-	first, end eventstore.Offset   // the stream's offset range at the time of joining
-	generation eventstore.Position // the point's generation, which a reset changes
-	joined     eventstore.Position // the member's number, which increases with each join
+	resumed      bool
+	first, end   eventstore.Offset   // the stream's offset range at the time of joining
+	generation   eventstore.Position // the point's generation, which a reset changes
+	memberNumber eventstore.Position // the member's number, which increases with each join
 
 	filter  filter // the point's message filter when the member joined
 	pattern string // the subscription's key pattern, as stored in leat.points
@@ -41,7 +41,7 @@ type membership struct {
 
 	mu        sync.Mutex
 	err       error
-	left      bool
+	hasLeft   bool
 	wantsMore bool          // the member wanted more partitions at the last poll
 	paused    string        // why the point is paused
 	leases    map[int]lease // by partition
@@ -55,11 +55,11 @@ type membership struct {
 
 // lease is the right to read a partition.
 type lease struct {
-	id     eventstore.Position
-	next   eventstore.Offset // the next offset to read
-	until  time.Time
-	idle   bool // this broker's heartbeat keeps it alive
-	wanted bool // another member waits for the partition, so this member must stop reading it
+	id                eventstore.Position
+	next              eventstore.Offset // the next offset to read
+	until             time.Time
+	idle              bool // this broker's heartbeat keeps it alive
+	handoverRequested bool // another member waits for the partition, so this member must stop reading it
 }
 
 const joinPointSQL = `-- replication.joinPoint
@@ -107,7 +107,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 	m := &membership{
 		points: p, stream: r.Stream, point: r.Point, member: r.Member, actor: r.Actor,
 		channel: j.Channel, epoch: j.Epoch, partitions: j.Partitions, resumed: !j.Created, first: j.First, end: j.End,
-		generation: j.Generation, joined: j.Joined, changes: make(chan struct{}, 1),
+		generation: j.Generation, memberNumber: j.Joined, changes: make(chan struct{}, 1),
 		handover: r.Handover, draining: map[int]eventstore.Position{}, pattern: keyPattern(r.Pattern),
 	}
 	if m.filter, err = filterOf(j.Match); err == nil {
@@ -124,13 +124,13 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 	default:
 	}
 	p.members[m] = struct{}{}
-	p.poke() // another member may have lost partitions to this member
+	p.wakeUp() // another member may have lost partitions to this member
 	return m, nil
 }
 
-// held returns the leases with which the member may read now, by partition. An error says
+// readableLeases returns the leases with which the member may read now, by partition. An error says
 // why the membership ended.
-func (m *membership) held() (map[int]lease, error) {
+func (m *membership) readableLeases() (map[int]lease, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return readable(m.leases), m.err
@@ -139,7 +139,7 @@ func (m *membership) held() (map[int]lease, error) {
 // readable returns the leases that no other member waits for.
 func readable(leases map[int]lease) map[int]lease {
 	held := maps.Clone(leases)
-	maps.DeleteFunc(held, func(_ int, l lease) bool { return l.wanted })
+	maps.DeleteFunc(held, func(_ int, l lease) bool { return l.handoverRequested })
 	return held
 }
 
@@ -155,7 +155,7 @@ func (m *membership) setReading(held map[int]lease) {
 	m.reads = held
 	m.mu.Unlock()
 	if len(m.stopped()) > 0 {
-		m.points.poke()
+		m.points.wakeUp()
 	}
 }
 
@@ -165,7 +165,7 @@ func (m *membership) stopped() (partitions []int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
-		if l.wanted && m.reads[partition].id == 0 && m.draining[partition] == 0 {
+		if l.handoverRequested && m.reads[partition].id == 0 && m.draining[partition] == 0 {
 			partitions = append(partitions, partition)
 		}
 	}
@@ -183,7 +183,7 @@ func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *ev
 		delete(m.draining, by.Partition)
 	}
 	m.mu.Unlock()
-	m.points.poke()
+	m.points.wakeUp()
 	return err
 }
 
@@ -234,9 +234,9 @@ func (m *membership) suspendLeases() {
 	}
 }
 
-// due returns commits that renew lapsed leases. If move is set, it also returns automatic commits, and commits that
+// dueCommits returns commits that renew lapsed leases. If move is set, it also returns automatic commits, and commits that
 // advance each partition's cursor past messages that belong to other partitions.
-func (m *membership) due(move bool) (commits []*commit) {
+func (m *membership) dueCommits(move bool) (commits []*commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
@@ -246,11 +246,11 @@ func (m *membership) due(move bool) (commits []*commit) {
 			// everything before it is committed, or earlier messages would be skipped. Once the member has left the
 			// group, its cached committed offset may be stale, so send the commit anyway: the database makes the same
 			// check.
-			if from, to := m.skippedRange(partition, l.id); from <= l.next || m.left {
-				renewal.floor, renewal.last, renewal.epoch = from, to-1, m.epoch
+			if from, to := m.skippedRange(partition, l.id); from <= l.next || m.hasLeft {
+				renewal.floor, renewal.lastOffset, renewal.epoch = from, to-1, m.epoch
 			}
 		}
-		if renewal.last >= l.next || time.Until(l.until) < leaseMargin {
+		if renewal.lastOffset >= l.next || time.Until(l.until) < leaseMargin {
 			commits = append(commits, renewal)
 		}
 	}
@@ -259,7 +259,7 @@ func (m *membership) due(move bool) (commits []*commit) {
 
 func (m *membership) commitOf(partition int, by eventstore.Position, last eventstore.Offset) *commit {
 	return &commit{
-		channel: m.channel, stream: m.stream, point: m.point, partition: partition, last: last, lease: by, actor: m.actor,
+		channel: m.channel, stream: m.stream, point: m.point, partition: partition, lastOffset: last, lease: by, actor: m.actor,
 	}
 }
 
@@ -267,14 +267,14 @@ func (m *membership) commitOf(partition int, by eventstore.Position, last events
 // offset. The database refuses it with point_taken if another member has got the partition
 // since the lease began.
 func (m *membership) commit(ctx context.Context, partition int, by eventstore.Position, last eventstore.StreamPosition) error {
-	if _, err := m.held(); err != nil {
+	if _, err := m.readableLeases(); err != nil {
 		return err
 	}
 	mine := m.commitOf(partition, by, last.Offset)
 	mine.epoch = last.Epoch
 	err := m.points.commits.submit(ctx, mine)
 	if err != nil {
-		m.points.poke() // the member may have lost more partitions
+		m.points.wakeUp() // the member may have lost more partitions
 	}
 	return err
 }
@@ -282,16 +282,16 @@ func (m *membership) commit(ctx context.Context, partition int, by eventstore.Po
 // leave gives up the member's partitions soon. A caller may call it again.
 func (m *membership) leave() {
 	m.mu.Lock()
-	m.left = true
+	m.hasLeft = true
 	m.mu.Unlock()
-	last := m.due(true)
+	last := m.dueCommits(true)
 	p := m.points
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, there := p.members[m]; there {
 		delete(p.members, m)
 		p.leaving[m] = last
-		p.poke()
+		p.wakeUp()
 	}
 }
 
@@ -326,11 +326,11 @@ func (m *membership) applyCursors(asked time.Time, cursors []cursorState) (wante
 	before := m.leases
 	m.leases = map[int]lease{}
 	for _, c := range cursors {
-		if c.Owner == m.joined {
+		if c.Owner == m.memberNumber {
 			// A partition's handover continues even if the member that requested it leaves, because the subscriber has
 			// already dropped its buffered messages.
-			begun := before[c.Partition].wanted && before[c.Partition].id == c.Lease
-			m.leases[c.Partition] = lease{id: c.Lease, next: c.Next, until: asked.Add(c.Left), idle: c.Idle, wanted: c.Successor != 0 || begun}
+			begun := before[c.Partition].handoverRequested && before[c.Partition].id == c.Lease
+			m.leases[c.Partition] = lease{id: c.Lease, next: c.Next, until: asked.Add(c.Left), idle: c.Idle, handoverRequested: c.Successor != 0 || begun}
 		}
 	}
 	same := m.paused == cursors[0].Paused
@@ -342,7 +342,7 @@ func (m *membership) applyCursors(asked time.Time, cursors []cursorState) (wante
 	if m.partitions == 1 {
 		return nil
 	}
-	wanted = partitionsToTake(m.joined, cursors)
+	wanted = partitionsToTake(m.memberNumber, cursors)
 	m.wantsMore = len(wanted) > 0
 	return wanted
 }
@@ -356,13 +356,13 @@ func (m *membership) endedBy(cursors []cursorState) error {
 		return eventstore.NewError(eventstore.PointNotFound, "Point %s of stream %s was deleted.", m.point, m.stream)
 	case c.Generation != m.generation:
 		return pointMoved(m.point)
-	case m.partitions == 1 && c.Lease < m.joined:
+	case m.partitions == 1 && c.Lease < m.memberNumber:
 		return eventstore.NewError(eventstore.DatabaseUnavailable,
 			"The database has lost the reader of point %s: a standby was promoted, or a backup was restored. Connect again.", m.point)
-	case m.partitions == 1 && c.Owner != m.joined:
+	case m.partitions == 1 && c.Owner != m.memberNumber:
 		return pointTaken(m.point)
 	}
-	if slices.ContainsFunc(cursors, func(c cursorState) bool { return c.Member == m.member && c.Owner > m.joined }) {
+	if slices.ContainsFunc(cursors, func(c cursorState) bool { return c.Member == m.member && c.Owner > m.memberNumber }) {
 		return pointTaken(m.point)
 	}
 	if m.partitions > 1 && cursors[0].Pattern != m.pattern { // the group's pattern changed; rejoining checks for a conflict

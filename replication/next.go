@@ -49,9 +49,9 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 		case <-w.wake:
 		case <-s.ring.ended:
 		case <-s.acked:
-		case <-s.arrived:
+		case <-s.pageArrived:
 		case <-s.changes():
-			s.changed = true
+			s.membershipChanged = true
 		}
 	}
 }
@@ -79,12 +79,12 @@ func (s *Subscription) step() (batch eventstore.StreamBatch, w waitCondition, er
 	if s.isClosed() {
 		return batch, w, ErrClosed
 	}
-	if news, err := s.assignmentChanged(); err != nil || news {
+	if reassigned, err := s.assignmentChanged(); err != nil || reassigned {
 		s.err = err
 		batch = s.batch(nil, nil)
-		batch.Assigned, batch.Held = news, s.leases()
+		batch.Assigned, batch.Held = reassigned, s.leases()
 		batch.Partitions = partitionsOf(batch.Held)
-		return batch, waitCondition{done: news}, err
+		return batch, waitCondition{done: reassigned}, err
 	}
 	if s.member != nil && s.member.pausedFor() != s.paused {
 		s.paused = s.member.pausedFor()
@@ -105,7 +105,7 @@ func (s *Subscription) step() (batch eventstore.StreamBatch, w waitCondition, er
 	}
 	matching, leases := s.deliver(messages)
 	if len(matching) == 0 {
-		s.member.progressed()
+		s.member.signalProgress()
 		return batch, waitCondition{skipped: s.request.Pattern != "" || s.subscribed.Filtered && !s.grouped(), wake: immediately}, nil
 	}
 	return s.batch(matching, leases), waitCondition{done: true}, nil
@@ -122,14 +122,14 @@ func (s *Subscription) isClosed() bool {
 
 // assignmentChanged reports whether the partitions of a group's member have changed.
 func (s *Subscription) assignmentChanged() (bool, error) {
-	if !s.changed {
+	if !s.membershipChanged {
 		select {
 		case <-s.changes():
 		default:
 			return false, nil
 		}
 	}
-	s.changed = false
+	s.membershipChanged = false
 	changed, err := s.reassign()
 	return changed && s.grouped(), err
 }
@@ -151,7 +151,7 @@ func (s *Subscription) freeSlots() int {
 // nextMessages returns the next messages, if the ring or a page has them.
 func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, waitCondition, error) {
 	s.skip(s.position()) // otherwise an outdated page would delay the next one
-	if err := s.turnPage(); err != nil {
+	if err := s.advancePage(); err != nil {
 		return nil, waitCondition{}, err
 	}
 	next := s.position()
@@ -172,9 +172,9 @@ func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, wait
 	case err != nil:
 		return nil, waitCondition{}, err
 	case next < at.first:
-		return nil, waitCondition{}, offsetGone(s.stream.name, next, s.at(at.first))
+		return nil, waitCondition{}, offsetGone(s.stream.name, next, s.positionAt(at.first))
 	case at.closed && next >= at.final && s.member == nil: // a reader with a replication point stays open for its final commit
-		return nil, waitCondition{}, streamClosed(s.stream.name, s.at(next))
+		return nil, waitCondition{}, streamClosed(s.stream.name, s.positionAt(next))
 	}
 	if len(messages) == 0 && next < at.base {
 		s.read(at.base)
@@ -214,7 +214,7 @@ func (s *Subscription) position() eventstore.Offset {
 	return s.next
 }
 
-func (s *Subscription) at(n eventstore.Offset) eventstore.StreamPosition {
+func (s *Subscription) positionAt(n eventstore.Offset) eventstore.StreamPosition {
 	return eventstore.StreamPosition{Epoch: s.stream.epoch, Offset: n}
 }
 
@@ -259,5 +259,5 @@ func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventst
 // batch makes the result of Next.
 func (s *Subscription) batch(messages []*eventstore.StreamMessage, leases []eventstore.Lease) eventstore.StreamBatch {
 	next := s.position()
-	return eventstore.StreamBatch{Messages: messages, Leases: leases, Next: s.at(next), End: max(next, s.ring.span().end), Paused: s.paused}
+	return eventstore.StreamBatch{Messages: messages, Leases: leases, Next: s.positionAt(next), End: max(next, s.ring.span().end), Paused: s.paused}
 }

@@ -48,7 +48,7 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribed.Partitions = partitionsOf(s.subscribed.Leases)
 	s.subscribed.AutoCommit = s.autoCommit
 	if !s.grouped() {
-		s.subscribed.Reader = domain.Reader{Subscription: cmp.Or(s.request.Reader.Subscription, m.joined), Connection: m.joined}
+		s.subscribed.Reader = domain.Reader{Subscription: cmp.Or(s.request.Reader.Subscription, m.memberNumber), Connection: m.memberNumber}
 	}
 	if s.request.Handover && s.grouped() {
 		s.subscribed.HandOver = m.handOver
@@ -67,7 +67,7 @@ func (s *Subscription) changes() <-chan struct{} {
 // reassign updates the subscription's partitions from its membership, and reports whether they changed. The
 // subscription rewinds if the previous owner of a newly assigned partition stopped at an earlier offset.
 func (s *Subscription) reassign() (changed bool, err error) {
-	held, err := s.member.held()
+	held, err := s.member.readableLeases()
 	if err != nil {
 		return false, err
 	}
@@ -155,7 +155,7 @@ func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 	freed := sh.backlog.ack(offset)
 	sh.acked = max(sh.acked, offset+1)
 	s.mu.Unlock()
-	s.member.progressed()
+	s.member.signalProgress()
 	if freed {
 		signal(s.acked)
 	}
@@ -204,7 +204,7 @@ func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.
 			return ctx.Err()
 		case <-s.closed:
 			return ErrClosed
-		case <-time.After(aheadPause):
+		case <-time.After(offsetAheadRetryDelay):
 		}
 	}
 }
@@ -213,7 +213,7 @@ func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.
 // belong to other partitions or do not match the point's filter. Once the cursor reaches the start of the range, it may
 // advance over it without a commit. With automatic commits, the range also includes the acked messages.
 func (s *Subscription) skippedRange(partition int, by eventstore.Position) (from, to eventstore.Offset) {
-	if generation, _ := s.hub.now(); !s.ring.isSynced(generation) || s.ring.endError() != nil {
+	if generation, _ := s.hub.tailState(); !s.ring.isSynced(generation) || s.ring.endError() != nil {
 		return 0, 0 // skip nothing: after a failover, these offsets may hold other messages
 	}
 	s.mu.Lock()

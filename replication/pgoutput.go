@@ -193,7 +193,7 @@ func insertRow(values *[columns]value, to receiver) error {
 	r.version, r.causes = in.version(values[columnData]), domain.CausesIn(values[columnData].data)
 	r.payload = in.bytes(values[columnPayload])
 	if origins := values[columnOrigins]; origins.data != nil {
-		r.origin = eventstore.MessageID(in.first(origins))
+		r.origin = eventstore.MessageID(in.firstElement(origins))
 	}
 	if in.err == nil {
 		r.sendTo(to)
@@ -378,8 +378,8 @@ func (s *scanner) textArray(v value) int {
 	return 1 + bytes.Count(inner, []byte(","))
 }
 
-// first returns the first element of an array of bigint, or 0 if the array is empty.
-func (s *scanner) first(v value) int64 {
+// firstElement returns the first element of an array of bigint, or 0 if the array is empty.
+func (s *scanner) firstElement(v value) int64 {
 	n := s.array(v)
 	if n == 0 {
 		return 0

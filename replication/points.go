@@ -150,7 +150,7 @@ func (p *Points) CommitAs(
 	}
 	return retryWhileAhead(ctx, func() error {
 		return p.commits.submit(ctx, &commit{
-			channel: id.Channel, stream: stream, point: point, partition: partition, last: last.Offset, epoch: last.Epoch,
+			channel: id.Channel, stream: stream, point: point, partition: partition, lastOffset: last.Offset, epoch: last.Epoch,
 			lease: lease.Generation, actor: actor, generation: generation, reader: reader.Subscription,
 		})
 	})
@@ -230,12 +230,12 @@ func (p *Points) change(ctx context.Context, sql, stream, point string, args ...
 	if tag.RowsAffected() == 0 {
 		return eventstore.NewError(eventstore.PointNotFound, "Stream %s has no point %s.", stream, point)
 	}
-	p.poke()
+	p.wakeUp()
 	return nil
 }
 
 // Changed tells the members in this broker at once that a point was changed by other means than Points.
-func (p *Points) Changed() { p.poke() }
+func (p *Points) Changed() { p.wakeUp() }
 
 // startKinds maps each StartKind to the kind argument of leat_core.find_start.
 var startKinds = map[eventstore.StartKind]string{

@@ -70,7 +70,7 @@ func (s *session) publish(ctx context.Context) (version string, err error) {
 	}
 	now, err := s.publication(ctx)
 	if err == nil && now.fault != "" {
-		err = now.altered()
+		err = now.checkUnaltered()
 	}
 	return now.version, err
 }
@@ -88,7 +88,7 @@ func (s *session) publication(ctx context.Context) (state publicationState, err 
 	return publicationState{string(row[0]), string(row[1])}, nil
 }
 
-func (p publicationState) altered() error {
+func (p publicationState) checkUnaltered() error {
 	switch {
 	case p.version == "":
 		return fmt.Errorf("the publication %s is gone", Publication)
@@ -124,7 +124,7 @@ func (s *session) watch(ctx context.Context, end context.CancelCauseFunc) {
 		case err != nil:
 			s.tail.cfg.Logger.Debug("look at the publication", "error", err) // the next poll retries
 		case now.version != s.published || now.fault != "":
-			end(now.altered())
+			end(now.checkUnaltered())
 			return
 		}
 	}

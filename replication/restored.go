@@ -12,9 +12,9 @@ import (
 // errRestored is the cause of errors that end subscriptions after a restore of the database.
 var errRestored = errors.New("the database was restored")
 
-// restored fails a ring buffer after a database restore has removed its stream or started a new epoch. Its
+// failAfterRestore fails a ring buffer after a database restore has removed its stream or started a new epoch. Its
 // subscriptions get the same error as a reader that resumes at an offset that the restore has undone.
-func (h *Hub) restored(ctx context.Context, r *ring) error {
+func (h *Hub) failAfterRestore(ctx context.Context, r *ring) error {
 	_, _, err := h.findStart(ctx, r.name, eventstore.Start{Kind: eventstore.StartOffset, Offset: math.MaxInt64, Epoch: r.epoch})
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || e.Code.Temporary() {

@@ -21,23 +21,23 @@ type ring struct {
 
 	delivered *atomic.Int64 // the stream's entry in Hub.deliveries
 
-	mu            sync.RWMutex
-	slots         []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
-	base          eventstore.Offset
-	ready         eventstore.Offset
-	end           eventstore.Offset
-	bytes         int
-	anchored      bool              // the ring knows an offset, so base, ready and end are valid
-	synced        int               // value of Hub.generation when the stream's end offset was last queried
-	first         eventstore.Offset // the stream's first offset, as far as known
-	closed        bool              // the stream is closed, and ends at the offset in final
-	final         eventstore.Offset
-	err           *eventstore.Error // why the ring ended
-	wake          chan struct{}     // closed when there are more messages; nil while no subscription waits
-	lastWrite     int64             // the hub's count of flushes when the ring last got messages
-	lagging       bool              // at the last poll, the ring lagged behind the stream
-	invisible     invisibleRange
-	lastDelivered deliveredRow // newest log row with a message that was, or will be, delivered
+	mu               sync.RWMutex
+	slots            []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
+	base             eventstore.Offset
+	ready            eventstore.Offset
+	end              eventstore.Offset
+	bytes            int
+	hasOffsets       bool              // the ring knows an offset, so base, ready and end are valid
+	syncedGeneration int               // value of Hub.generation when the stream's end offset was last queried
+	first            eventstore.Offset // the stream's first offset, as far as known
+	closed           bool              // the stream is closed, and ends at the offset in final
+	final            eventstore.Offset
+	err              *eventstore.Error // why the ring ended
+	wake             chan struct{}     // closed when there are more messages; nil while no subscription waits
+	lastWrite        int64             // the hub's count of flushes when the ring last got messages
+	lagging          bool              // at the last poll, the ring lagged behind the stream
+	invisible        invisibleRange
+	lastDelivered    deliveredRow // newest log row with a message that was, or will be, delivered
 
 	// Only the tail's goroutine uses these fields. staged has the messages since the last
 	// flush.
@@ -51,7 +51,7 @@ type ring struct {
 	backoff time.Duration // retry delay of the worker that fills the ring
 
 	// Only Hub.watch uses these fields.
-	agreed            bool // at the last poll, the end offset and last delivered row matched the database
+	matchedDatabase   bool // at the last poll, the end offset and last delivered row matched the database
 	checkedGeneration int  // value of Hub.generation when the ring was last compared with the database
 }
 
@@ -81,8 +81,8 @@ func (r *ring) put(messages []*eventstore.StreamMessage) {
 func (r *ring) extend(end eventstore.Offset) {
 	switch {
 	case r.err != nil:
-	case !r.anchored:
-		r.base, r.ready, r.end, r.anchored = end, end, end, true
+	case !r.hasOffsets:
+		r.base, r.ready, r.end, r.hasOffsets = end, end, end, true
 	case end <= r.end:
 	case end-r.end >= eventstore.Offset(r.limits.messages):
 		r.evict(r.end)
@@ -119,10 +119,10 @@ func (r *ring) set(m *eventstore.StreamMessage) {
 		return
 	}
 	*r.slot(m.Offset) = m
-	r.count(m.Size())
+	r.addBytes(m.Size())
 }
 
-func (r *ring) count(bytes int) {
+func (r *ring) addBytes(bytes int) {
 	r.bytes += bytes
 	r.total.Add(int64(bytes))
 }
@@ -139,7 +139,7 @@ func (r *ring) evict(base eventstore.Offset) {
 	for ; r.base < min(base, r.end); r.base++ {
 		slot := r.slot(r.base)
 		if *slot != nil {
-			r.count(-(*slot).Size())
+			r.addBytes(-(*slot).Size())
 			*slot = nil
 		}
 	}
@@ -285,5 +285,5 @@ func (r *ring) endError() error {
 func (r *ring) isSynced(generation int) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.synced >= generation
+	return r.syncedGeneration >= generation
 }

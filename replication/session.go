@@ -43,8 +43,8 @@ type session struct {
 	published string
 
 	wire          io.Reader    // the raw, unbuffered connection
-	ended         func() error // returns why the session has to stop; nil before the replication starts
-	due           time.Time    // when the next status update is due
+	stopReason    func() error // returns why the session has to stop; nil before the replication starts
+	statusDueAt   time.Time    // when the next status update is due
 	lastNeeded    time.Time    // when the broker last needed the WAL (see TailConfig.Wanted)
 	lastReceived  time.Time    // when the server last sent data
 	received      pglogrepl.LSN
@@ -117,7 +117,7 @@ func (s *session) stream(ctx context.Context) error {
 	defer end(nil)
 	defer s.flush()
 	watching.Go(func() { s.watch(ctx, end) })
-	s.ended = func() error { return context.Cause(ctx) }
+	s.stopReason = func() error { return context.Cause(ctx) }
 	s.lastReceived, s.lastNeeded = time.Now(), time.Now()
 	// This ends a read that waits for data.
 	defer context.AfterFunc(ctx, func() { _ = s.conn.Conn().SetReadDeadline(time.Unix(1, 0)) })()
@@ -127,7 +127,7 @@ func (s *session) stream(ctx context.Context) error {
 	frontend := s.conn.Frontend()
 	for {
 		message, err := frontend.Receive()
-		if cause := s.ended(); err != nil && cause != nil {
+		if cause := s.stopReason(); err != nil && cause != nil {
 			return cause
 		}
 		if err != nil {
@@ -135,7 +135,7 @@ func (s *session) stream(ctx context.Context) error {
 		}
 		switch m := message.(type) {
 		case *pgproto3.CopyData:
-			err = s.take(m.Data)
+			err = s.handleMessage(m.Data)
 		case *pgproto3.ErrorResponse:
 			err = pgconn.ErrorResponseToPgError(m)
 		case *pgproto3.CopyDone, *pgproto3.CommandComplete:
@@ -147,8 +147,8 @@ func (s *session) stream(ctx context.Context) error {
 	}
 }
 
-// take handles one message of the replication protocol.
-func (s *session) take(data []byte) error {
+// handleMessage handles one message of the replication protocol.
+func (s *session) handleMessage(data []byte) error {
 	const (
 		walHeader       = 1 + 8 + 8 + 8 // type, start LSN, end LSN, time
 		keepaliveLength = 1 + 8 + 8 + 1 // type, end LSN, time, reply requested
@@ -181,7 +181,7 @@ func (s *session) confirm(lsn uint64) {
 
 // report sends a standby status update with the received LSN.
 func (s *session) report(ask bool) error {
-	s.due = time.Now().Add(s.tail.cfg.StatusEvery)
+	s.statusDueAt = time.Now().Add(s.tail.cfg.StatusEvery)
 	_ = s.conn.Conn().SetWriteDeadline(time.Now().Add(writeTimeout)) // a write on a closed connection returns the same error
 	received := s.received
 	err := pglogrepl.SendStandbyStatusUpdate(context.Background(), s.conn, pglogrepl.StandbyStatusUpdate{
@@ -198,22 +198,22 @@ func (s *session) report(ask bool) error {
 // status. The server sends each row separately: without the flush here, subscribers would
 // get a batch in pieces.
 func (s *session) Read(buffer []byte) (int, error) {
-	if s.ended == nil {
+	if s.stopReason == nil {
 		return s.wire.Read(buffer)
 	}
 	if !s.inTransaction {
 		s.flush()
 	}
 	for {
-		if now := time.Now(); !now.Before(s.due) {
+		if now := time.Now(); !now.Before(s.statusDueAt) {
 			if err := s.checkConnection(now); err != nil {
 				return 0, err
 			}
 		}
-		if err := s.conn.Conn().SetReadDeadline(s.due); err != nil {
+		if err := s.conn.Conn().SetReadDeadline(s.statusDueAt); err != nil {
 			return 0, err
 		}
-		if err := s.ended(); err != nil {
+		if err := s.stopReason(); err != nil {
 			return 0, err
 		}
 		n, err := s.wire.Read(buffer)
@@ -235,7 +235,7 @@ func (s *session) checkConnection(now time.Time) error {
 	if s.tail.cfg.Wanted() {
 		s.lastNeeded = now
 	} else if now.Sub(s.lastNeeded) >= s.tail.cfg.Linger {
-		return errUnwanted
+		return errNoStreamReaders
 	}
 	return s.report(silence >= s.tail.cfg.StatusEvery)
 }
@@ -251,16 +251,16 @@ func (s *session) Wants(channel eventstore.ChannelID, end eventstore.Offset) boo
 // Message passes a message to the sink.
 func (s *session) Message(channel eventstore.ChannelID, message *eventstore.StreamMessage) {
 	s.tail.cfg.Sink.Message(channel, message)
-	s.passed()
+	s.countAndMaybeFlush()
 }
 
 // Batch tells the sink about n routed copies that share one log row.
 func (s *session) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
 	s.tail.cfg.Sink.Batch(channel, first, n)
-	s.passed()
+	s.countAndMaybeFlush()
 }
 
-func (s *session) passed() {
+func (s *session) countAndMaybeFlush() {
 	s.unflushed++
 	if s.unflushed >= flushAfter {
 		s.flush()

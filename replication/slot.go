@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// lookInterval is how often the session checks which transaction the slot waits for.
-	lookInterval = time.Second
+	// slotCheckInterval is how often the session checks which transaction the slot waits for.
+	slotCheckInterval = time.Second
 	// slotTimeout is the timeout for creating a slot, unless it is waiting for a transaction.
 	slotTimeout = 30 * time.Second
 )
@@ -52,7 +52,7 @@ func (s *session) watchSlot(ctx context.Context, giveUp context.CancelCauseFunc)
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(lookInterval):
+		case <-time.After(slotCheckInterval):
 		}
 		reason, err := s.blockingTransaction(ctx)
 		switch {

@@ -11,11 +11,11 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// aheadTries and aheadPause control the retries for a subscriber that resumes from a message that is not yet visible in
+// offsetAheadAttempts and offsetAheadRetryDelay control the retries for a subscriber that resumes from a message that is not yet visible in
 // the log table.
 const (
-	aheadTries = 5
-	aheadPause = 50 * time.Millisecond
+	offsetAheadAttempts   = 5
+	offsetAheadRetryDelay = 50 * time.Millisecond
 )
 
 const findStartSQL = `-- replication.findStart
@@ -48,7 +48,7 @@ func (h *Hub) findStart(
 
 // retryWhileAhead retries briefly while the database returns offset_ahead.
 func retryWhileAhead(ctx context.Context, try func() error) (err error) {
-	for range aheadTries {
+	for range offsetAheadAttempts {
 		err = eventstore.FromPg(try())
 		if !isAhead(err) {
 			return err
@@ -56,7 +56,7 @@ func retryWhileAhead(ctx context.Context, try func() error) (err error) {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(aheadPause):
+		case <-time.After(offsetAheadRetryDelay):
 		}
 	}
 	return err
@@ -67,7 +67,7 @@ func isAhead(err error) bool { return errors.Is(err, &eventstore.Error{Code: eve
 // checkNotAhead refuses an offset after the known end of the stream.
 func (s *Subscription) checkNotAhead(offset eventstore.Offset) error {
 	if end := max(s.position(), s.ring.span().end); offset >= end {
-		return offsetAhead(s.stream.name, offset, s.at(end))
+		return offsetAhead(s.stream.name, offset, s.positionAt(end))
 	}
 	return nil
 }
@@ -75,12 +75,12 @@ func (s *Subscription) checkNotAhead(offset eventstore.Offset) error {
 // awaitVerified waits until the hub has verified that the log still has the delivered messages. After a restore or a promotion,
 // a commit could otherwise skip different messages that now have these offsets.
 func (s *Subscription) awaitVerified(ctx context.Context) error {
-	backoff := supervise.Backoff{Min: unseenBackoff.Min, Max: retryBackoff.Max}
+	backoff := supervise.Backoff{Min: visibilityBackoff.Min, Max: retryBackoff.Max}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		if err := s.ring.endError(); endedByDataLoss(err) {
 			return s.endedBy(err)
 		}
-		generation, _ := s.hub.now()
+		generation, _ := s.hub.tailState()
 		if s.ring.isSynced(generation) {
 			return nil
 		}

@@ -36,8 +36,8 @@ func (t *Tail) noteLive(slot string) {
 
 // noteIdle notes that the tail ended because the broker does not need it.
 func (t *Tail) noteIdle() {
-	t.cfg.Logger.Info("the broker has stopped reading the write-ahead log", "reason", errUnwanted)
-	t.setMode("", errUnwanted.Error())
+	t.cfg.Logger.Info("the broker has stopped reading the write-ahead log", "reason", errNoStreamReaders)
+	t.setMode("", errNoStreamReaders.Error())
 }
 
 // noteSlotLost notes that a working slot has ended.
@@ -51,7 +51,7 @@ func (t *Tail) noteSlotLost(reason string) {
 }
 
 // noteNoSlot notes why there is no slot, and reports whether the reason is new.
-func (t *Tail) noteNoSlot(reason string) (news bool) {
+func (t *Tail) noteNoSlot(reason string) (changed bool) {
 	if t.State().Reason == reason {
 		return false
 	}

@@ -26,34 +26,34 @@ var ErrClosed = errors.New("the subscription is closed")
 //
 // Only one caller may use Next at a time. Other methods may run at the same time.
 type Subscription struct {
-	hub        *Hub
-	ring       *ring
-	stream     streamState
-	request    eventstore.SubscribeRequest
-	member     *membership // nil without a replication point
-	pattern    eventstore.Pattern
-	subscribed eventstore.Subscribed
-	start      func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
-	cancel     context.CancelFunc                                // cancels the running page read
-	closed     chan struct{}
-	acked      chan struct{} // tells Next that the flow-control window has room
-	arrived    chan struct{} // tells Next that a page has arrived
+	hub         *Hub
+	ring        *ring
+	stream      streamState
+	request     eventstore.SubscribeRequest
+	member      *membership // nil without a replication point
+	pattern     eventstore.Pattern
+	subscribed  eventstore.Subscribed
+	start       func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
+	cancel      context.CancelFunc                                // cancels the running page read
+	closed      chan struct{}
+	acked       chan struct{} // tells Next that the flow-control window has room
+	pageArrived chan struct{} // tells Next that a page has arrived
 
 	// Only Next uses these fields.
-	cursor  streamlog.Cursor // the next read of the table begins here
-	page    []*eventstore.StreamMessage
-	size    int // size of the current page in bytes, as charged to the hub
-	reading bool
-	changed bool   // the membership has changed
-	paused  string // the pause reason last reported to the subscriber
-	err     error  // why the subscription ended
+	cursor            streamlog.Cursor // the next read of the table begins here
+	page              []*eventstore.StreamMessage
+	size              int // size of the current page in bytes, as charged to the hub
+	reading           bool
+	membershipChanged bool   // the membership has changed
+	paused            string // the pause reason last reported to the subscriber
+	err               error  // why the subscription ended
 
-	mu          sync.Mutex
-	next        eventstore.Offset          // the subscription has delivered or skipped all messages before it
-	partitions  map[int]*assignedPartition // by partition
-	result      *pageResult                // result of the page read in progress
-	held        int                        // bytes of all pages that this subscription has charged to the hub
-	closeCalled bool                       // Close was called
+	mu           sync.Mutex
+	next         eventstore.Offset          // the subscription has delivered or skipped all messages before it
+	partitions   map[int]*assignedPartition // by partition
+	result       *pageResult                // result of the page read in progress
+	chargedBytes int                        // bytes of all pages that this subscription has charged to the hub
+	closeCalled  bool                       // Close was called
 }
 
 // Subscribe begins a subscription. If the request is not valid, the error is an
@@ -69,7 +69,7 @@ func (h *Hub) Subscribe(ctx context.Context, request eventstore.SubscribeRequest
 func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest) (*Subscription, error) {
 	s := &Subscription{
 		hub: h, request: request, partitions: map[int]*assignedPartition{0: {}},
-		closed: make(chan struct{}), acked: make(chan struct{}, 1), arrived: make(chan struct{}, 1),
+		closed: make(chan struct{}), acked: make(chan struct{}, 1), pageArrived: make(chan struct{}, 1),
 	}
 	if err := s.check(); err != nil {
 		return nil, err
@@ -141,7 +141,7 @@ func (s *Subscription) find(ctx context.Context) (err error) {
 		return err
 	}
 	s.cursor = streamlog.Cursor{Channel: s.stream.channel, Next: s.next}
-	s.subscribed.Stream, s.subscribed.Next = s.stream.name, s.at(s.next)
+	s.subscribed.Stream, s.subscribed.Next = s.stream.name, s.positionAt(s.next)
 	s.subscribed.First, s.subscribed.End = s.stream.first, max(s.stream.end, s.next)
 	return nil
 }
@@ -188,8 +188,8 @@ func (s *Subscription) Close() {
 	close(s.closed)
 	s.cancel()
 	s.hub.detach(s.ring)
-	s.hub.pagesBytes.Add(-int64(s.held))
-	s.held, s.result = 0, nil
+	s.hub.pagesBytes.Add(-int64(s.chargedBytes))
+	s.chargedBytes, s.result = 0, nil
 }
 
 // filter reports whether a message is for a point. leat_core.selects does the same for readers in SQL.

@@ -143,7 +143,7 @@ func (t *Tail) read(ctx context.Context, s *session) error {
 	t.cfg.Sink.Interrupted()
 	switch {
 	case ctx.Err() != nil:
-	case errors.Is(err, errUnwanted):
+	case errors.Is(err, errNoStreamReaders):
 		s.close() // close the slot before reporting the tail as idle
 		t.noteIdle()
 		return nil
@@ -176,18 +176,18 @@ func reasonOf(err error) string {
 	return err.Error()
 }
 
-// wantedInterval is how often an idle WAL tail checks whether the broker needs it.
-const wantedInterval = 200 * time.Millisecond
+// demandCheckInterval is how often an idle WAL tail checks whether the broker needs it.
+const demandCheckInterval = 200 * time.Millisecond
 
-var errUnwanted = errors.New("no client of this broker reads a stream")
+var errNoStreamReaders = errors.New("no client of this broker reads a stream")
 
 // awaitWanted waits until the broker needs the tail. It returns false when ctx has ended.
 func (t *Tail) awaitWanted(ctx context.Context) bool {
 	if ctx.Err() == nil && t.cfg.Wanted() {
 		return true
 	}
-	t.noteNoSlot(errUnwanted.Error())
-	ticker := time.NewTicker(wantedInterval)
+	t.noteNoSlot(errNoStreamReaders.Error())
+	ticker := time.NewTicker(demandCheckInterval)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		select {

@@ -32,12 +32,12 @@ type member struct {
 	Value json.RawMessage `json:"value"`
 }
 
-// ofQueues is the JSON fragment that identifies rows without a stream offset, such as queue events, so that they can be
+// nullOffsetJSON is the JSON fragment that identifies rows without a stream offset, such as queue events, so that they can be
 // skipped without parsing. It cannot occur inside a string, because JSON escapes quotes there.
-var ofQueues = []byte(`"name":"stream_offset","value":null`)
+var nullOffsetJSON = []byte(`"name":"stream_offset","value":null`)
 
 func (wal2json) decode(data []byte, to receiver) error {
-	if bytes.Contains(data, ofQueues) {
+	if bytes.Contains(data, nullOffsetJSON) {
 		return nil
 	}
 	var c change

@@ -30,7 +30,7 @@ func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d De
 	if !ok || refusal.Code != api.Unauthenticated && refusal.Code != api.Forbidden && refusal.Code != api.TooManyAttempts {
 		return
 	}
-	if g.denied.take(Address(r)) > 0 || g.deniedOverall.take("") > 0 {
+	if g.denialLimiter.take(Address(r)) > 0 || g.globalDenialLimiter.take("") > 0 {
 		return
 	}
 	d.Code, d.User, d.Token, d.Remote = refusal.Code, id.User, id.login, r.RemoteAddr

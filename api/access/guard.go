@@ -47,17 +47,17 @@ type Guard struct {
 
 	refreshMu   sync.Mutex // held during a refresh; protects the next two fields
 	lastRefresh time.Time  // start of the last refresh
-	failed      error      // error of the last refresh
+	refreshErr  error      // error of the last refresh
 	task        supervise.Task
 
-	issuer        *issuer // nil unless OIDC is configured
-	passwords     passwords
-	denials       chan commands.Denial
-	denied        *limiter // limits access.denied events per address
-	deniedOverall *limiter // limits access.denied events overall
+	issuer              *issuer // nil unless OIDC is configured
+	passwords           passwordChecker
+	denials             chan commands.Denial
+	denialLimiter       *limiter // limits access.denied events per address
+	globalDenialLimiter *limiter // limits access.denied events overall
 
-	mu    sync.Mutex
-	holds map[*hold]struct{}
+	mu              sync.Mutex
+	watchedAccesses map[*watchedAccess]struct{}
 }
 
 // state is an immutable snapshot of the users and tokens in the database.
@@ -72,7 +72,7 @@ type state struct {
 // login is a token or a session.
 type login struct {
 	queries.Token
-	used *atomic.Int64 // last use at this broker, in Unix seconds; shared between snapshots
+	lastUsed *atomic.Int64 // last use at this broker, in Unix seconds; shared between snapshots
 }
 
 // New returns a guard. Until the first Refresh it knows no users, and allows everything unless Config.Closed is set.
@@ -82,8 +82,8 @@ func New(config Config) *Guard {
 	}
 	g := &Guard{
 		task:   supervise.Task{Name: "users and tokens", Logger: config.Logger},
-		config: config, began: time.Now(), passwords: newPasswords(), holds: map[*hold]struct{}{},
-		denials: make(chan commands.Denial, 100), denied: newLimiter(5, 10*time.Second), deniedOverall: newLimiter(20, time.Second),
+		config: config, began: time.Now(), passwords: newPasswordChecker(), watchedAccesses: map[*watchedAccess]struct{}{},
+		denials: make(chan commands.Denial, 100), denialLimiter: newLimiter(5, 10*time.Second), globalDenialLimiter: newLimiter(20, time.Second),
 	}
 	g.issuer = newIssuer(config.Issuer, g.now)
 	g.state.Store(&state{})
@@ -114,7 +114,7 @@ func (g *Guard) refresh(ctx context.Context) error {
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		g.task.Report(err)
 	}
-	g.failed = err
+	g.refreshErr = err
 	return err
 }
 
@@ -149,14 +149,14 @@ func (g *Guard) read(ctx context.Context) error {
 		}
 	}
 	for _, t := range a.Tokens {
-		l := &login{Token: t, used: new(atomic.Int64)}
+		l := &login{Token: t, lastUsed: new(atomic.Int64)}
 		if before := old.logins[t.ID]; before != nil {
-			l.used = before.used
+			l.lastUsed = before.lastUsed
 		}
 		fresh.logins[t.ID] = l
 	}
 	g.state.Store(fresh)
-	g.endHolds()
+	g.cancelUnauthorized()
 	return nil
 }
 
@@ -167,7 +167,7 @@ func (g *Guard) refreshThrottled(ctx context.Context) error {
 	g.refreshMu.Lock()
 	defer g.refreshMu.Unlock()
 	if g.lastRefresh.After(asked) {
-		return g.failed
+		return g.refreshErr
 	}
 	<-time.After(minRefreshInterval - time.Since(g.lastRefresh))                   // limits the database load from invalid tokens
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout) // not cancelled with this request: others share the refresh
@@ -213,7 +213,7 @@ func (g *Guard) expire(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-time.After(refreshInterval):
-			g.endHolds()
+			g.cancelUnauthorized()
 		}
 	}
 }
@@ -222,7 +222,7 @@ func (g *Guard) expire(ctx context.Context) {
 func (g *Guard) recordTokenUse(ctx context.Context, since time.Time) {
 	var used []string
 	for id, l := range g.state.Load().logins {
-		if l.used.Load() >= since.Unix() {
+		if l.lastUsed.Load() >= since.Unix() {
 			used = append(used, id)
 		}
 	}
@@ -308,13 +308,13 @@ func unauthenticated(format string, args ...any) error {
 // errExpired marks errors about expired credentials, which the client can renew.
 var errExpired = errors.New("expired")
 
-func expired(format string, args ...any) error {
+func expiredError(format string, args ...any) error {
 	e := eventstore.NewError(api.Unauthenticated, format, args...)
 	e.Cause = errExpired
 	return e
 }
 
-var errNone = unauthenticated("The broker needs credentials: send Authorization: Bearer with a token, or Basic with a name and a password.")
+var errNoCredentials = unauthenticated("The broker needs credentials: send Authorization: Bearer with a token, or Basic with a name and a password.")
 
 // user returns the user of an identity, or nil. An OIDC identity has the combined rights of all users that its claims
 // map to.
@@ -336,7 +336,7 @@ func (s *state) user(id Identity) *user {
 // valid returns the user of an identity whose credentials are still valid.
 func (s *state) valid(id Identity, now time.Time) (*user, error) {
 	if id.User == "" {
-		return nil, errNone
+		return nil, errNoCredentials
 	}
 	if id.login != "" {
 		if err := s.logins[id.login].valid(now); err != nil {
@@ -354,7 +354,7 @@ func (s *state) valid(id Identity, now time.Time) (*user, error) {
 	case id.password != "" && id.password != u.Password:
 		return nil, unauthenticated("The password of the user %s was changed.", id.User)
 	case !id.expiresAt.IsZero() && now.After(id.expiresAt):
-		return nil, expired("The client's certificate, or its token, has expired.")
+		return nil, expiredError("The client's certificate, or its token, has expired.")
 	}
 	return u, nil
 }
@@ -367,7 +367,7 @@ func (l *login) valid(now time.Time) error {
 	case l.RevokedAt != nil:
 		return unauthenticated("The token %s was revoked.", l.ID)
 	case l.ExpiresAt != nil && !now.Before(*l.ExpiresAt):
-		return expired("The token or session %s has expired.", l.ID)
+		return expiredError("The token or session %s has expired.", l.ID)
 	case l.Idle > 0 && now.Sub(l.lastUse()) > l.Idle:
 		return unauthenticated("The session has ended, because it was not used for %v.", l.Idle)
 	}
@@ -376,7 +376,7 @@ func (l *login) valid(now time.Time) error {
 
 // lastUse returns when the token or session was last used, on this broker or any other.
 func (l *login) lastUse() time.Time {
-	here := time.Unix(l.used.Load(), 0)
+	here := time.Unix(l.lastUsed.Load(), 0)
 	if l.LastUsedAt != nil && l.LastUsedAt.After(here) {
 		return *l.LastUsedAt
 	}

@@ -79,7 +79,7 @@ func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 		return g.byCertificate(r.TLS.VerifiedChains[0][0])
 	}
-	return Identity{}, errNone
+	return Identity{}, errNoCredentials
 }
 
 // byCertificate finds the user with the common name of the certificate. Other names do not count: with several
@@ -148,8 +148,8 @@ func (g *Guard) bySecret(ctx context.Context, text string) (Identity, error) {
 	if _, err := s.valid(identity, now); err != nil {
 		return identity, err
 	}
-	if second := now.Unix(); l.used.Load() != second {
-		l.used.Store(second)
+	if second := now.Unix(); l.lastUsed.Load() != second {
+		l.lastUsed.Store(second)
 	}
 	return identity, nil
 }
@@ -216,28 +216,28 @@ func (g *Guard) byTicket(ctx context.Context, text string) (Identity, error) {
 
 const passwordCacheTTL = 5 * time.Minute
 
-// passwords caches verified passwords for a few minutes, because verifying one takes 30 ms.
-type passwords struct {
+// passwordChecker caches verified passwords for a few minutes, because verifying one takes 30 ms.
+type passwordChecker struct {
 	key       []byte // secret that makes the cache keys useless outside this process
 	checks    singleflight.Group
 	byAddress *limiter
 	byUser    *limiter
 
 	mu    sync.Mutex
-	known map[[sha256.Size]byte]time.Time // expiry of each cache entry
+	cache map[[sha256.Size]byte]time.Time // expiry of each cache entry
 }
 
-// newPasswords allows each address a burst of 10 wrong passwords, then one every 6 seconds. The limit per user is
+// newPasswordChecker allows each address a burst of 10 wrong passwords, then one every 6 seconds. The limit per user is
 // higher, so that a single attacker cannot lock the user out.
-func newPasswords() passwords {
-	return passwords{
+func newPasswordChecker() passwordChecker {
+	return passwordChecker{
 		key: []byte(rand.Text()), byAddress: newLimiter(10, 6*time.Second), byUser: newLimiter(100, time.Second),
-		known: map[[sha256.Size]byte]time.Time{},
+		cache: map[[sha256.Size]byte]time.Time{},
 	}
 }
 
 // keyOf returns the cache key of a user's password. The key changes with the user's stored hash.
-func (p *passwords) keyOf(name, hash, password string) (key [sha256.Size]byte) {
+func (p *passwordChecker) keyOf(name, hash, password string) (key [sha256.Size]byte) {
 	mac := hmac.New(sha256.New, p.key)
 	for _, part := range []string{name, hash, password} {
 		_, _ = mac.Write([]byte(part + "\x00"))
@@ -245,21 +245,21 @@ func (p *passwords) keyOf(name, hash, password string) (key [sha256.Size]byte) {
 	return [sha256.Size]byte(mac.Sum(nil))
 }
 
-func (p *passwords) knows(key [sha256.Size]byte) bool {
+func (p *passwordChecker) isCached(key [sha256.Size]byte) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return time.Now().Before(p.known[key])
+	return time.Now().Before(p.cache[key])
 }
 
-func (p *passwords) remember(key [sha256.Size]byte, name, address string) {
+func (p *passwordChecker) remember(key [sha256.Size]byte, name, address string) {
 	p.byAddress.refund(address)
 	p.byUser.refund(name)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.known) >= maxKeys {
-		clear(p.known)
+	if len(p.cache) >= maxKeys {
+		clear(p.cache)
 	}
-	p.known[key] = time.Now().Add(passwordCacheTTL)
+	p.cache[key] = time.Now().Add(passwordCacheTTL)
 }
 
 var errWrongPassword = unauthenticated("The name or the password is wrong.")
@@ -267,7 +267,7 @@ var errWrongPassword = unauthenticated("The name or the password is wrong.")
 // byPassword verifies a password. An unknown user gets the same result and timing as a wrong password.
 func (g *Guard) byPassword(ctx context.Context, name, password, address string) (Identity, error) {
 	id := g.identityByName(name)
-	if key := g.passwords.keyOf(name, id.password, password); !g.passwords.knows(key) {
+	if key := g.passwords.keyOf(name, id.password, password); !g.passwords.isCached(key) {
 		// Concurrent requests with the same credentials share one password verification.
 		checked, err, _ := g.passwords.checks.Do(string(key[:]), func() (any, error) { return g.checkPassword(ctx, name, password, address) })
 		id, _ = checked.(Identity)
@@ -290,7 +290,7 @@ func (g *Guard) identityByName(name string) Identity {
 
 func (g *Guard) checkPassword(ctx context.Context, name, password, address string) (Identity, error) {
 	p := &g.passwords
-	if err := p.take(name, address); err != nil {
+	if err := p.chargeAttempt(name, address); err != nil {
 		return g.identityByName(name), err
 	}
 	looked := g.refreshThrottled(ctx) // reload users even if this one is known, so that timing does not reveal who exists
@@ -302,9 +302,9 @@ func (g *Guard) checkPassword(ctx context.Context, name, password, address strin
 	return id, nil
 }
 
-// take charges a login attempt to the per-address and per-user rate limits before the password is checked. The charge
+// chargeAttempt charges a login attempt to the per-address and per-user rate limits before the password is checked. The charge
 // is refunded if the password turns out to be correct.
-func (p *passwords) take(name, address string) error {
+func (p *passwordChecker) chargeAttempt(name, address string) error {
 	wait := p.byAddress.take(address)
 	if wait == 0 {
 		wait = p.byUser.take(name)

@@ -54,8 +54,8 @@ type issuer struct {
 	discovering singleflight.Group
 	discoveries sync.Map // cached *discovery results, by issuer URL
 
-	mu    sync.Mutex
-	known map[[sha256.Size]byte]oidcSubject // cache by token digest, because verifying takes 0.5 ms
+	mu         sync.Mutex
+	tokenCache map[[sha256.Size]byte]oidcSubject // cache by token digest, because verifying takes 0.5 ms
 }
 
 // discovery holds the results of OIDC discovery.
@@ -78,7 +78,7 @@ func newIssuer(config Issuer, now func() time.Time) *issuer {
 		return nil
 	}
 	client := &http.Client{Timeout: issuerTimeout, Transport: keyTransport{config, newLimiter(5, time.Second)}}
-	return &issuer{Issuer: config, now: now, http: client, known: map[[sha256.Size]byte]oidcSubject{}}
+	return &issuer{Issuer: config, now: now, http: client, tokenCache: map[[sha256.Size]byte]oidcSubject{}}
 }
 
 // discover fetches the issuer's discovery document, and caches it after the first success.
@@ -158,7 +158,7 @@ func (i *issuer) verify(ctx context.Context, text string) (*oidc.IDToken, error)
 	if err != nil {
 		return nil, err
 	}
-	byURI := hintsOf(text).Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Microsoft Entra's v1.0 tokens may have the application ID URI as their audience
+	byURI := parseUnverifiedClaims(text).Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Microsoft Entra's v1.0 tokens may have the application ID URI as their audience
 	if i.Client == "" || (!byURI && !slices.Contains(token.Audience, i.Client)) {
 		return nil, unauthenticated("The token is not valid: expected audience %q got %.300s.", i.Client, fmt.Sprintf("%q", token.Audience))
 	}
@@ -167,7 +167,7 @@ func (i *issuer) verify(ctx context.Context, text string) (*oidc.IDToken, error)
 
 // verifyIssued verifies an OIDC token, except for its audience claim.
 func (i *issuer) verifyIssued(ctx context.Context, text string) (*oidc.IDToken, error) {
-	told, err := i.discover(cmp.Or(i.entraV1(hintsOf(text)), i.URL))
+	told, err := i.discover(cmp.Or(i.entraV1(parseUnverifiedClaims(text)), i.URL))
 	if err != nil {
 		return nil, err
 	}
@@ -188,7 +188,7 @@ func (i *issuer) verifyIssued(ctx context.Context, text string) (*oidc.IDToken, 
 func (i *issuer) subjectOf(ctx context.Context, text string) (oidcSubject, error) {
 	key := sha256.Sum256([]byte(text))
 	i.mu.Lock()
-	who, found := i.known[key]
+	who, found := i.tokenCache[key]
 	i.mu.Unlock()
 	if found && i.now().Before(who.expiresAt) {
 		return who, nil
@@ -197,24 +197,24 @@ func (i *issuer) subjectOf(ctx context.Context, text string) (oidcSubject, error
 	if err != nil {
 		return oidcSubject{}, err
 	}
-	if who, err = i.personOf(token); err != nil {
+	if who, err = i.subjectFromClaims(token); err != nil {
 		return oidcSubject{}, err
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if len(i.known) >= maxTokens {
-		clear(i.known)
+	if len(i.tokenCache) >= maxTokens {
+		clear(i.tokenCache)
 	}
-	i.known[key] = who
+	i.tokenCache[key] = who
 	return who, nil
 }
 
-// maxPerson is the maximum length of an OIDC subject's name. It leaves room for the client name in the actor of an
+// maxSubjectName is the maximum length of an OIDC subject's name. It leaves room for the client name in the actor of an
 // event.
-const maxPerson = 200
+const maxSubjectName = 200
 
-// personOf extracts the subject and its claims from a verified token.
-func (i *issuer) personOf(token *oidc.IDToken) (oidcSubject, error) {
+// subjectFromClaims extracts the subject and its claims from a verified token.
+func (i *issuer) subjectFromClaims(token *oidc.IDToken) (oidcSubject, error) {
 	var payload json.RawMessage
 	err := token.Claims(&payload)
 	decoder := json.NewDecoder(bytes.NewReader(payload))
@@ -229,8 +229,8 @@ func (i *issuer) personOf(token *oidc.IDToken) (oidcSubject, error) {
 	name := cmp.Or(i.nameOf(claims), token.Subject)
 	// The colon rules out a clash with a user name. Slashes are escaped because actors have the form user/client.
 	name = "oidc:" + strings.NewReplacer("%", "%25", "/", "%2F").Replace(name)
-	if token.Subject == "" || len(name) > maxPerson || !eventstore.IsLabel(name) {
-		return oidcSubject{}, unauthenticated("The token does not name its owner for the log by a text of up to %d bytes. leat serve --oidc-name chooses another claim.", maxPerson)
+	if token.Subject == "" || len(name) > maxSubjectName || !eventstore.IsLabel(name) {
+		return oidcSubject{}, unauthenticated("The token does not name its owner for the log by a text of up to %d bytes. leat serve --oidc-name chooses another claim.", maxSubjectName)
 	}
 	list := flattenClaims("", claims, nil)
 	slices.Sort(list)

@@ -21,7 +21,7 @@ type unverifiedClaims struct {
 	ClientRoles any    `json:"resource_access"`
 }
 
-func hintsOf(token string) (h unverifiedClaims) {
+func parseUnverifiedClaims(token string) (h unverifiedClaims) {
 	_, rest, _ := strings.Cut(token, ".")
 	encoded, _, _ := strings.Cut(rest, ".")
 	if payload, err := base64.RawURLEncoding.DecodeString(encoded); err == nil {
@@ -49,7 +49,7 @@ func (i *issuer) entraV1(h unverifiedClaims) string {
 // leaves roles out of the ID token. The access token names the OAuth client only in its azp claim, so that is checked
 // instead of the audience.
 func (i *issuer) keycloakRoles(ctx context.Context, access string, id *oidc.IDToken) []string {
-	h := hintsOf(access)
+	h := parseUnverifiedClaims(access)
 	if h.Party != i.Client || (h.RealmRoles == nil && h.ClientRoles == nil) {
 		return nil
 	}

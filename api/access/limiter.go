@@ -7,8 +7,8 @@ import (
 
 // limiter is a per-key rate limiter. It allows a burst of actions, and then one per interval.
 type limiter struct {
-	burst int
-	every time.Duration
+	burst          int
+	refillInterval time.Duration
 
 	mu         sync.Mutex
 	refilledAt map[string]time.Time // when each key has its full burst again
@@ -18,7 +18,7 @@ type limiter struct {
 const maxKeys = 10_000
 
 func newLimiter(burst int, every time.Duration) *limiter {
-	return &limiter{burst: burst, every: every, refilledAt: map[string]time.Time{}}
+	return &limiter{burst: burst, refillInterval: every, refilledAt: map[string]time.Time{}}
 }
 
 // take counts an action. If it is not allowed, take returns how long to wait.
@@ -40,10 +40,10 @@ func (l *limiter) take(key string) time.Duration {
 	if free.Before(now) {
 		free = now
 	}
-	if wait := free.Sub(now) - time.Duration(l.burst-1)*l.every; wait > 0 {
+	if wait := free.Sub(now) - time.Duration(l.burst-1)*l.refillInterval; wait > 0 {
 		return wait
 	}
-	l.refilledAt[key] = free.Add(l.every)
+	l.refilledAt[key] = free.Add(l.refillInterval)
 	return 0
 }
 
@@ -51,5 +51,5 @@ func (l *limiter) take(key string) time.Duration {
 func (l *limiter) refund(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.refilledAt[key] = l.refilledAt[key].Add(-l.every)
+	l.refilledAt[key] = l.refilledAt[key].Add(-l.refillInterval)
 }

@@ -72,7 +72,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	if subtle.ConstantTimeCompare([]byte(token.Nonce), []byte(l.Nonce)) != 1 {
 		return Identity{}, unauthenticated("The token belongs to another login.")
 	}
-	who, err := g.issuer.personOf(token)
+	who, err := g.issuer.subjectFromClaims(token)
 	if err != nil {
 		return Identity{}, err
 	}

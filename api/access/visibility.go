@@ -52,12 +52,12 @@ func (g *Guard) Excluded(id Identity, vhost string) bool {
 	}
 	u := s.user(id)
 	return u == nil || u.role&OnChannel == 0 && !slices.ContainsFunc(u.permissions, func(p permission) bool {
-		return matchesBelow(p.pattern.String(), rabbitmq.Prefix(vhost))
+		return matchesUnderPrefix(p.pattern.String(), rabbitmq.Prefix(vhost))
 	})
 }
 
-// matchesBelow reports whether a topic pattern matches some name with this prefix, which is empty or ends with a dot.
-func matchesBelow(pattern, prefix string) bool {
+// matchesUnderPrefix reports whether a topic pattern matches some name with this prefix, which is empty or ends with a dot.
+func matchesUnderPrefix(pattern, prefix string) bool {
 	for prefix != "" {
 		word, rest, more := strings.Cut(pattern, ".")
 		first, others, _ := strings.Cut(prefix, ".")

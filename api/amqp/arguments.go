@@ -76,12 +76,12 @@ func (a attributes) differs(declared attributes, what rabbitmq.Address) error {
 	}
 	if name := rabbitmq.Inequivalent(what.Exchange, attributesOf(a.json()).Arguments, declared.Arguments); name != "" {
 		return refuse(preconditionFailed, "inequivalent arg '%s' for %s: received %s but current is %s",
-			name, what, shown(a.Arguments[name]), shown(declared.Arguments[name]))
+			name, what, formatArgument(a.Arguments[name]), formatArgument(declared.Arguments[name]))
 	}
 	return nil
 }
 
-func shown(value any) string {
+func formatArgument(value any) string {
 	if value == nil {
 		return "none"
 	}
@@ -103,8 +103,8 @@ func integerOf(value any) (int64, bool) {
 	}
 }
 
-// valuesOf converts arguments for package rabbitmq.
-func valuesOf(arguments codec.Table) map[string]any {
+// rabbitMQArguments converts arguments for package rabbitmq.
+func rabbitMQArguments(arguments codec.Table) map[string]any {
 	values := map[string]any{}
 	for _, field := range slices.Backward(arguments) { // if a name repeats, its first value wins
 		values[field.Name] = field.Value
@@ -120,7 +120,7 @@ func normalizeBindingArguments(arguments codec.Table) codec.Table {
 	values := slices.Clone(arguments)
 	for i, f := range values {
 		if f.Name != "x-match" { // x-match must be a string
-			values[i].Value, _ = comparedAs(f.Value)
+			values[i].Value, _ = normalizeForMatch(f.Value)
 		}
 	}
 	return values

@@ -12,7 +12,7 @@ const (
 	maxCachedProperties = 2 << 10         // maximum size of the properties that a channel caches, in bytes
 	maxConsumers        = 10_000          // maximum consumers per connection
 	budgetWaitTimeout   = 5 * time.Second // how long a connection that holds memory waits for more
-	bodyStall           = time.Minute     // timeout between the frames of a message
+	bodyFrameTimeout    = time.Minute     // timeout between the frames of a message
 )
 
 // reserveMemory reserves memory for a message when its header arrives, before its body is read.
@@ -47,7 +47,7 @@ func (ch *channel) charge(cost int64) (err error) {
 		err = ch.connection.account.Take(cost)
 	}
 	if err == nil {
-		ch.charged += cost
+		ch.chargedBytes += cost
 	}
 	return err
 }
@@ -57,16 +57,16 @@ func (ch *channel) releaseMemory() {
 	if ch.tx != nil {
 		ch.tx.published = nil
 	}
-	ch.connection.account.Release(ch.charged)
-	ch.content, ch.charged = nil, 0
-	ch.bodyIdleTicks.Store(idleBody)
+	ch.connection.account.Release(ch.chargedBytes)
+	ch.content, ch.chargedBytes = nil, 0
+	ch.bodyIdleTicks.Store(noBodyPending)
 }
 
 // Values of channel.bodyIdleTicks: whether a message body is being received. Greater values count the seconds since its last
 // frame.
 const (
-	idleBody   = 0
-	movingBody = 1
+	noBodyPending  = 0
+	bodyInProgress = 1
 )
 
 // stalled reports whether the client has abandoned a message. It is called every second in which the broker waits
@@ -75,7 +75,7 @@ func (c *connection) stalled() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, ch := range c.channels {
-		if n := ch.bodyIdleTicks.Load(); n != idleBody && ch.bodyIdleTicks.CompareAndSwap(n, n+1) && time.Duration(n)*time.Second > bodyStall {
+		if n := ch.bodyIdleTicks.Load(); n != noBodyPending && ch.bodyIdleTicks.CompareAndSwap(n, n+1) && time.Duration(n)*time.Second > bodyFrameTimeout {
 			return true
 		}
 	}

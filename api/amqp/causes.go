@@ -69,7 +69,7 @@ func takeCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
 
 // addCauses adds headers with the ids of the messages that caused this one and, if the consumer opted in, with its own
 // id. Another header names their log.
-func (m *outgoing) addCauses(log eventstore.LogID) {
+func (m *outgoingMessage) addCauses(log eventstore.LogID) {
 	if log != "" && (m.causedBy != nil || m.from.causes) {
 		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: api.CauseLogHeader, Value: string(log)})
 	}
@@ -100,7 +100,7 @@ func (c *connection) causeGuard() func(channel string) error {
 }
 
 // recordsCause reports whether all acks of a transaction come from consumers that opted in to cause tracking.
-func recordsCause(list []settled) bool {
+func recordsCause(list []txSettlement) bool {
 	for _, s := range list {
 		if s.kind == acked && (!s.from.causes || !s.acksInQueue()) {
 			return false

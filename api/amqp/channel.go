@@ -23,31 +23,31 @@ type channel struct {
 	queue         string       // last declared queue, the default for an empty name
 	replies       string       // queue for direct replies, if the client has one
 	content       *publishing  // message whose content is being received
-	last          lastContent
-	charged       int64        // bytes of the memory budget held by the incomplete message and the open transaction
+	lastContent   lastContent
+	chargedBytes  int64        // bytes of the memory budget held by the incomplete message and the open transaction
 	bodyIdleTicks atomic.Int32 // detects a stalled message body: 0 if idle, else 1 + seconds since the last frame
 
-	mu          sync.Mutex
-	closing     bool                 // channel.close was sent, and close-ok is pending
-	shared      int                  // global prefetch, shared by all consumers; 0: no limit
-	consumers   map[string]*consumer // active consumers by consumer tag
-	cancelled   []*consumer          // cancelled consumers that still have unacked messages
-	getSources  map[string]*source   // queues from which basic.get has taken messages
-	tag         uint64               // last delivery tag
-	first       uint64               // lower bound of the tags in unacked
-	unacked     map[uint64]delivered
-	uncommitted int // deliveries settled in the open transaction, over all consumers and basic.get
+	mu             sync.Mutex
+	closing        bool                 // channel.close was sent, and close-ok is pending
+	globalPrefetch int                  // global prefetch, shared by all consumers; 0: no limit
+	consumers      map[string]*consumer // active consumers by consumer tag
+	cancelled      []*consumer          // cancelled consumers that still have unacked messages
+	getSources     map[string]*source   // queues from which basic.get has taken messages
+	tag            uint64               // last delivery tag
+	minUnackedTag  uint64               // lower bound of the tags in unacked
+	unacked        map[uint64]delivered
+	uncommitted    int // deliveries settled in the open transaction, over all consumers and basic.get
 }
 
 // transaction buffers publishes and settlements until tx.commit.
 type transaction struct {
 	published []*publishing
-	settled   []settled
+	settled   []txSettlement
 }
 
 func newChannel(c *connection, id uint16) *channel {
 	return &channel{
-		connection: c, id: id, first: 1, consumers: map[string]*consumer{}, getSources: map[string]*source{}, unacked: map[uint64]delivered{},
+		connection: c, id: id, minUnackedTag: 1, consumers: map[string]*consumer{}, getSources: map[string]*source{}, unacked: map[uint64]delivered{},
 	}
 }
 
@@ -268,7 +268,7 @@ func (ch *channel) qos(m *codec.BasicQos) error {
 		ch.prefetch = int(m.PrefetchCount)
 	}
 	ch.mu.Lock()
-	ch.shared = shared
+	ch.globalPrefetch = shared
 	ch.signal()
 	ch.mu.Unlock()
 	return ch.reply(false, &codec.BasicQosOK{})
@@ -289,7 +289,7 @@ func (ch *channel) rollbackTransaction() {
 	ch.endUncommitted(ch.tx.settled)
 	for _, s := range ch.tx.settled {
 		ch.trackUnacked(s.tag, s.delivered)
-		ch.first = min(ch.first, s.tag)
+		ch.minUnackedTag = min(ch.minUnackedTag, s.tag)
 	}
 	ch.mu.Unlock()
 	ch.beginTransaction()
@@ -304,7 +304,7 @@ func (ch *channel) recover(requeue bool, resp codec.Method) error {
 	return ch.reply(resp == nil, resp)
 }
 
-// note records an audit event when the user reads messages of an audited queue.
-func (ch *channel) note(ctx context.Context, how, queue string) error {
+// auditRead records an audit event when the user reads messages of an audited queue.
+func (ch *channel) auditRead(ctx context.Context, how, queue string) error {
 	return ch.connection.server.Commands.NoteRead(ctx, ch.connection.actor, how, 0, queue)
 }

@@ -19,62 +19,62 @@ import (
 )
 
 const (
-	maxChannels       = 2047
-	maxFrameSize      = 128 << 10
-	minFrameSize      = 4096
-	heartbeatInterval = 60 * time.Second // default heartbeat interval
-	openTimeout       = 10 * time.Second
-	closeTimeout      = 2 * time.Second  // timeout for close-ok
-	drainTimeout      = 30 * time.Second // timeout for finishing a disconnected client's requests
-	holdInterval      = 10 * time.Second
-	lease             = 30 * time.Second // lease of deliveries, extended until they are settled
-	firstPause        = 50 * time.Millisecond
-	longestPause      = time.Second
-	maxOfReplies      = 16 << 20 // unsent bytes at which the broker reads no more requests
-	protocolBytes     = "AMQP\x00\x00\x09\x01"
+	maxChannels         = 2047
+	maxFrameSize        = 128 << 10
+	minFrameSize        = 4096
+	heartbeatInterval   = 60 * time.Second // default heartbeat interval
+	openTimeout         = 10 * time.Second
+	closeTimeout        = 2 * time.Second  // timeout for close-ok
+	drainTimeout        = 30 * time.Second // timeout for finishing a disconnected client's requests
+	extendInterval      = 10 * time.Second
+	lease               = 30 * time.Second // lease of deliveries, extended until they are settled
+	minBackoff          = 50 * time.Millisecond
+	maxBackoff          = time.Second
+	maxUnsentReplyBytes = 16 << 20 // unsent bytes at which the broker reads no more requests
+	protocolBytes       = "AMQP\x00\x00\x09\x01"
 )
 
 // connection is one client's AMQP connection. A single goroutine reads its frames. Only that goroutine may access the
 // fields, unless their comments say otherwise.
 type connection struct {
-	id       string
-	server   *Server
-	conn     net.Conn
-	out      *output
-	reader   codec.Reader
-	reused   codec.Method
-	channels map[uint16]*channel // written under mu, because the periodic lease extension reads it
-	pending  pending
-	account  budget.Account // memory of pending, uncommitted and incomplete messages
+	id           string
+	server       *Server
+	conn         net.Conn
+	out          *output
+	reader       codec.Reader
+	methodBuffer codec.Method
+	channels     map[uint16]*channel // written under mu, because the periodic lease extension reads it
+	pending      pending
+	account      budget.Account // memory of pending, uncommitted and incomplete messages
 
 	// These are set before the first channel opens.
-	name       string // client and server address, in RabbitMQ's format
-	since      time.Time
-	client     string // name that the client has given itself
-	actor      string
-	vhost      string
-	identity   access.Identity // changes under mu, because consumers read it
-	properties codec.Table     // client properties from the handshake
-	frameMax   int
-	heartbeat  time.Duration // heartbeat interval; 0: no heartbeats
-	failFast   bool          // fail instead of retrying while the database is unavailable; for HTTP requests
+	name        string // client and server address, in RabbitMQ's format
+	connectedAt time.Time
+	client      string // name that the client has given itself
+	actor       string
+	vhost       string
+	identity    access.Identity // changes under mu, because consumers read it
+	properties  codec.Table     // client properties from the handshake
+	frameMax    int
+	heartbeat   time.Duration // heartbeat interval; 0: no heartbeats
+	failFast    bool          // fail instead of retrying while the database is unavailable; for HTTP requests
 
-	life         context.Context //nolint:containedctx // of the session, not of a call
-	end          context.CancelCauseFunc
-	work         context.Context //nolint:containedctx // lasts longer than life, for what the client has sent before
-	endWork      context.CancelFunc
-	release      func() // stops watching for revocation of the user's access
-	lastReceived atomic.Int64
-	held         atomic.Int64 // time of the last lease extension, in Unix nanoseconds
-	closing      sync.Once
+	sessionCtx       context.Context //nolint:containedctx // of the session, not of a call
+	cancelSession    context.CancelCauseFunc
+	workCtx          context.Context //nolint:containedctx // lasts longer than sessionCtx, for what the client has sent before
+	cancelWork       context.CancelFunc
+	release          func() // stops watching for revocation of the user's access
+	lastReceived     atomic.Int64
+	leasesExtendedAt atomic.Int64 // time of the last lease extension, in Unix nanoseconds
+	closing          sync.Once
 
 	evicted   atomic.Bool // an operator has closed the connection
 	declareMu sync.Mutex  // held while creating a queue or exchange
 
-	mu        sync.Mutex
-	blocked   int                       // number of operations waiting for the database
-	exclusive map[string]exclusiveQueue // exclusive queues, deleted when the connection closes
-	targets   map[target]string         // cache of Leat's channel name for each exchange or queue published to
+	mu                sync.Mutex
+	blockedOperations int                       // number of operations waiting for the database
+	exclusive         map[string]exclusiveQueue // exclusive queues, deleted when the connection closes
+	targets           map[target]string         // cache of Leat's channel name for each exchange or queue published to
 }
 
 func newConnection(s *Server, conn net.Conn) *connection {
@@ -82,10 +82,10 @@ func newConnection(s *Server, conn net.Conn) *connection {
 		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[target]string{}, frameMax: maxFrameSize,
 		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]exclusiveQueue{}, id: rand.Text(), release: func() {},
 	}
-	c.account, c.since = s.Budget.Account(), time.Now()
+	c.account, c.connectedAt = s.Budget.Account(), time.Now()
 	c.reader = codec.Reader{Source: conn, FrameMax: maxFrameSize}
-	c.life, c.end = context.WithCancelCause(context.Background())
-	c.work, c.endWork = context.WithCancel(context.Background())
+	c.sessionCtx, c.cancelSession = context.WithCancelCause(context.Background())
+	c.workCtx, c.cancelWork = context.WithCancel(context.Background())
 	return c
 }
 
@@ -109,12 +109,12 @@ func (c *connection) serve() {
 			c.awaitClose()
 		}
 	}
-	c.end(err)
-	timeout := time.AfterFunc(drainTimeout, c.endWork)
+	c.cancelSession(err)
+	timeout := time.AfterFunc(drainTimeout, c.cancelWork)
 	c.finish()
 	c.account.Close()
 	timeout.Stop()
-	c.endWork()
+	c.cancelWork()
 	c.release()
 	c.out.close()
 	_ = c.conn.Close()
@@ -181,14 +181,14 @@ func (c *connection) method(frame codec.Frame) (codec.Method, error) {
 	if frame.Type != codec.FrameMethod {
 		return nil, refuse(unexpectedFrame, "expected a method frame, got a frame of type %d", frame.Type)
 	}
-	m, err := codec.Read(frame.Payload, c.reused)
+	m, err := codec.Read(frame.Payload, c.methodBuffer)
 	switch {
 	case errors.Is(err, codec.ErrUnknown):
 		return nil, refuse(notImplemented, "%v", err)
 	case err != nil:
 		return nil, refuse(syntaxError, "%v", err)
 	}
-	c.reused = m
+	c.methodBuffer = m
 	return m, nil
 }
 
@@ -274,7 +274,7 @@ func (c *connection) handleError(ch *channel, cause codec.Method, err error) err
 
 // reply sends a method.
 func (c *connection) reply(channel uint16, m codec.Method) {
-	c.out.send(maxOfReplies, func(b []byte) []byte { return appendMethod(b, channel, m) })
+	c.out.send(maxUnsentReplyBytes, func(b []byte) []byte { return appendMethod(b, channel, m) })
 }
 
 func appendMethod(b []byte, channel uint16, m codec.Method) []byte {
@@ -289,7 +289,7 @@ func appendMethod(b []byte, channel uint16, m codec.Method) []byte {
 func (c *connection) close(f *fault) {
 	c.closing.Do(func() {
 		time.AfterFunc(closeTimeout, c.interrupt) // disconnect even if the client never reads or replies
-		time.AfterFunc(drainTimeout, c.endWork)
+		time.AfterFunc(drainTimeout, c.cancelWork)
 		c.reply(0, &codec.ConnectionClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
 	})
 }
@@ -301,7 +301,7 @@ var errEvicted = refuse(connectionForced, "an operator has closed the connection
 // publishes in transit. After evict returns, the connection creates no more queues or exchanges.
 func (c *connection) evict() {
 	c.evicted.Store(true)
-	c.end(errEvicted)
+	c.cancelSession(errEvicted)
 	c.close(errEvicted)
 	c.declareMu.Lock()
 	defer c.declareMu.Unlock()
@@ -356,12 +356,12 @@ func (c *connection) flush() {
 
 // check does the connection's periodic work, such as heartbeats and lease extensions.
 func (c *connection) check(now time.Time) {
-	if c.held.Load() == 0 {
+	if c.leasesExtendedAt.Load() == 0 {
 		return // the handshake has its own deadline
 	}
 	since := func(then int64) time.Duration { return now.Sub(time.Unix(0, then)) }
 	if c.heartbeat > 0 {
-		if since(c.out.last.Load()) > c.heartbeat/2 {
+		if since(c.out.lastWriteAt.Load()) > c.heartbeat/2 {
 			c.out.sendHeartbeat()
 		}
 		if heard := c.lastReceived.Load(); heard != 0 && since(heard) > 2*c.heartbeat {
@@ -370,15 +370,15 @@ func (c *connection) check(now time.Time) {
 		}
 	}
 	if c.lastReceived.Load() != 0 && c.stalled() {
-		go c.close(refuse(connectionForced, "no frame of an unfinished message has arrived for %v", bodyStall))
+		go c.close(refuse(connectionForced, "no frame of an unfinished message has arrived for %v", bodyFrameTimeout))
 	}
-	if since(c.held.Load()) > holdInterval {
-		c.held.Store(now.UnixNano())
+	if since(c.leasesExtendedAt.Load()) > extendInterval {
+		c.leasesExtendedAt.Store(now.UnixNano())
 		go c.extendLeases()
 	}
 }
 
-// retryWhileUnavailable retries do while the database is unavailable. It sends connection.blocked to clients that support it.
+// retryWhileUnavailable retries do while the database is unavailable. It sends connection.blockedOperations to clients that support it.
 func (c *connection) retryWhileUnavailable(do func(context.Context) error) error {
 	told := false
 	defer func() {
@@ -386,10 +386,10 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 			c.countBlocked(-1, "")
 		}
 	}()
-	backoff := supervise.Backoff{Min: firstPause, Max: longestPause}
+	backoff := supervise.Backoff{Min: minBackoff, Max: maxBackoff}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
-		err := do(c.work)
-		if !temporary(err) || c.failFast {
+		err := do(c.workCtx)
+		if !isTemporary(err) || c.failFast {
 			return err
 		}
 		if !told {
@@ -397,19 +397,19 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 			c.countBlocked(1, f.text)
 			told = true
 		}
-		if !supervise.Sleep(c.work, pause) {
+		if !supervise.Sleep(c.workCtx, pause) {
 			return err
 		}
 	}
 }
 
-// countBlocked counts the operations that wait for the database. It sends connection.blocked for the first, and
+// countBlocked counts the operations that wait for the database. It sends connection.blockedOperations for the first, and
 // connection.unblocked after the last.
 func (c *connection) countBlocked(change int, reason string) {
 	c.mu.Lock()
-	before := c.blocked
-	c.blocked += change
-	tell := c.hasCapability("connection.blocked") && (before == 0) != (c.blocked == 0)
+	before := c.blockedOperations
+	c.blockedOperations += change
+	tell := c.hasCapability("connection.blocked") && (before == 0) != (c.blockedOperations == 0)
 	c.mu.Unlock()
 	switch {
 	case tell && change > 0:

@@ -30,7 +30,7 @@ type consumer struct {
 	queueID   eventstore.ChannelID
 	vhost     string          // virtual host recorded with the queue
 	temporary bool            // the queue is auto-delete
-	life      context.Context //nolint:containedctx // of the consumer, not of a call
+	ctx       context.Context //nolint:containedctx // of the consumer, not of a call
 	stop      context.CancelFunc
 	ended     chan struct{}
 }
@@ -58,7 +58,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	if c.tag == "" {
 		c.tag = "amq.ctag-" + rand.Text()
 	}
-	c.life, c.stop = context.WithCancel(ch.connection.life)
+	c.ctx, c.stop = context.WithCancel(ch.connection.sessionCtx)
 	run, err := c.begin(m, found)
 	if err != nil {
 		c.stop()
@@ -70,7 +70,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	_ = ch.reply(m.NoWait, &codec.BasicConsumeOK{ConsumerTag: c.tag})
 	go func() {
 		defer close(c.ended)
-		if err := recoverPanic(run); c.life.Err() == nil {
+		if err := recoverPanic(run); c.ctx.Err() == nil {
 			c.endWithError(err)
 		}
 	}()
@@ -90,7 +90,7 @@ func (ch *channel) queueToConsume(queue string) (found commands.Declared, err er
 		if err := ch.connection.allowConsume(found.Name); err != nil {
 			return err
 		}
-		return ch.note(ctx, "amqp", found.Name)
+		return ch.auditRead(ctx, "amqp", found.Name)
 	})
 	return found, err
 }
@@ -109,7 +109,7 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 		return nil, refuse(accessRefused, "queue '%s' in vhost '%s' has a single active consumer, so none can be exclusive", m.Queue, c.connection.vhost)
 	}
 	prefetch := c.window
-	if shared := c.channel.shared; shared > 0 && !m.NoAck {
+	if shared := c.channel.globalPrefetch; shared > 0 && !m.NoAck {
 		prefetch = min(prefetch, shared)
 	}
 	request := commands.ConsumeRequest{
@@ -133,7 +133,7 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 			go c.channel.timeOut(opened.ProcessingTimeout())
 		}
 	})
-	opened.OnTimeoutChange(func() { _ = opened.Hold(c.connection.work) }) // ignore an error: the periodic lease extension retries and logs it
+	opened.OnTimeoutChange(func() { _ = opened.Hold(c.connection.workCtx) }) // ignore an error: the periodic lease extension retries and logs it
 	if opened.Independent() {
 		c.linger = prefetch / 4
 	}
@@ -146,10 +146,10 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 // maxUnacked limits the unacked messages of a client that sets no prefetch.
 const maxUnacked = 65_535
 
-const idle = time.Hour
+const idleWait = time.Hour
 
 // push delivers messages until the consumer ends. For a fast client it reads ahead: beyond the prefetch limit, it
-// leases as many messages as the client settles in a short interval (quickFor), and sends them as the prefetch window
+// leases as many messages as the client settles in a short interval (readAheadWindow), and sends them as the prefetch window
 // allows. These extra messages are released to other consumers if the client slows down or requeues an earlier message.
 func (c *consumer) push(from *commands.Consumer) error {
 	var (
@@ -162,12 +162,12 @@ func (c *consumer) push(from *commands.Consumer) error {
 			c.finish()
 		}
 		limit, room := c.limit()
-		prefetch, wait := limit+ahead, idle
+		prefetch, wait := limit+ahead, idleWait
 		// Wait here if the prefetch window is full for a reason that the underlying queue consumer cannot see: the AMQP
 		// channel's global prefetch, or unacked messages whose leases were revoked.
 		if room == 0 && (limit < c.window || ahead == 0 && len(from.Outstanding()) < limit) {
 			found, err := c.awaitRoom()
-			if err != nil || c.life.Err() != nil {
+			if err != nil || c.ctx.Err() != nil {
 				return err
 			}
 			if found {
@@ -176,8 +176,8 @@ func (c *consumer) push(from *commands.Consumer) error {
 			prefetch, wait, count = 0, 0, 0 // fetch no messages; call Next only to learn of a processing timeout or a disconnect
 		}
 		from.SetPrefetch(prefetch)
-		deliveries, err := from.Next(c.life, wait)
-		if temporary(err) {
+		deliveries, err := from.Next(c.ctx, wait)
+		if isTemporary(err) {
 			continue // no busy loop: Next backs off before it returns the same error again
 		}
 		if err == nil {
@@ -187,18 +187,18 @@ func (c *consumer) push(from *commands.Consumer) error {
 			return err
 		}
 		now := time.Now()
-		ahead = int(min(float64(count)*quickFor.Seconds()/now.Sub(last).Seconds(), maxAhead))
+		ahead = int(min(float64(count)*readAheadWindow.Seconds()/now.Sub(last).Seconds(), maxReadAhead))
 		last, count = now, len(deliveries)
-		if unsent := c.deliver(c.outgoing(deliveries), slowAfter); len(unsent) > 0 {
+		if unsent := c.deliver(c.toOutgoing(deliveries), slowClientThreshold); len(unsent) > 0 {
 			ahead = 0
-			if err := c.releaseUnsent(from, unsent); err != nil || c.life.Err() != nil {
+			if err := c.releaseUnsent(from, unsent); err != nil || c.ctx.Err() != nil {
 				return err
 			}
 		}
 	}
 }
 
-func (c *consumer) releaseUnsent(from *commands.Consumer, unsent []outgoing) error {
+func (c *consumer) releaseUnsent(from *commands.Consumer, unsent []outgoingMessage) error {
 	receipts := make([]string, len(unsent))
 	for i := range unsent {
 		receipts[i] = unsent[i].receipt.String()
@@ -207,9 +207,9 @@ func (c *consumer) releaseUnsent(from *commands.Consumer, unsent []outgoing) err
 }
 
 const (
-	quickFor  = 30 * time.Millisecond
-	slowAfter = 100 * time.Millisecond
-	maxAhead  = 500
+	readAheadWindow     = 30 * time.Millisecond
+	slowClientThreshold = 100 * time.Millisecond
+	maxReadAhead        = 500
 )
 
 // endWithError ends a consumer whose queue is gone, whose user has lost the right to it, or that an operator has disconnected.
@@ -263,7 +263,7 @@ func (ch *channel) cancel(m *codec.BasicCancel) error {
 		ch.closeDrainedConsumers()
 		c.leave()
 		if ch.connection.queueName(c.queue) == ch.replies {
-			ch.replies, ch.last = "", lastContent{}
+			ch.replies, ch.lastContent = "", lastContent{}
 		}
 	}
 	return ch.reply(m.NoWait, &codec.BasicCancelOK{ConsumerTag: m.ConsumerTag})

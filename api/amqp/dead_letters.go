@@ -21,7 +21,7 @@ const reasonRejected = "rejected"
 
 // addDeaths adds RabbitMQ's x-death headers to a dead letter. The delivery then names the exchange that last received
 // the message.
-func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outgoing) {
+func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outgoingMessage) {
 	deaths, _ := headers.Get(deathsHeader).([]any)
 	if len(deaths) == 0 {
 		return
@@ -63,7 +63,7 @@ func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Ta
 	text, _ := death.Get("at").(string)
 	at, _ := time.Parse(time.RFC3339, text) // cannot fail: Leat wrote this timestamp
 	return codec.Table{
-		{Name: "count", Value: countOf(death)},
+		{Name: "count", Value: deathCount(death)},
 		{Name: "reason", Value: reasonOf(death)},
 		{Name: "queue", Value: c.queueName(queue)},
 		{Name: "time", Value: codec.Timestamp(at.Unix())},
@@ -77,7 +77,7 @@ func reasonOf(death codec.Table) string {
 	return cmp.Or(deathReasons[reason], reasonRejected)
 }
 
-func countOf(death codec.Table) int64 {
+func deathCount(death codec.Table) int64 {
 	if n, ok := death.Get("count").(int32); ok {
 		return int64(n)
 	}
@@ -91,7 +91,7 @@ func isQuorum(queue commands.Declared) bool {
 // addDeliveryCount adds the x-delivery-count header of RabbitMQ's quorum queues, which counts earlier deliveries. On
 // the first delivery of a dead-lettered message, it is instead the number of times the message was rejected in quorum
 // queues.
-func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoing) {
+func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoingMessage) {
 	count := int64(m.attempt - 1)
 	if count <= 0 {
 		count = quorumRejections(headers)
@@ -106,7 +106,7 @@ func quorumRejections(headers codec.Table) (count int64) {
 	deaths, _ := headers.Get(deathsHeader).([]any)
 	for _, one := range deaths {
 		if death, _ := one.(codec.Table); death.Get("quorum") == true && reasonOf(death) == reasonRejected {
-			count += countOf(death)
+			count += deathCount(death)
 		}
 	}
 	return count

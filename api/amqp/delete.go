@@ -41,7 +41,7 @@ const expiryTimeout = 5 * time.Second
 // awaitExpiry waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
 // must not be deleted with the queue.
 func (c *connection) awaitExpiry(only commands.Precondition) {
-	ctx, cancel := context.WithTimeout(c.work, expiryTimeout)
+	ctx, cancel := context.WithTimeout(c.workCtx, expiryTimeout)
 	defer cancel()
 	for {
 		if expiring, err := c.server.Commands.Expiring(ctx, only.ID, only.Empty); err != nil || !expiring {
@@ -50,7 +50,7 @@ func (c *connection) awaitExpiry(only commands.Precondition) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(firstPause):
+		case <-time.After(minBackoff):
 		}
 	}
 }
@@ -169,7 +169,7 @@ func (c *consumer) awaitRoom() (bool, error) {
 	if c.await(time.Now().Add(2*time.Second)) > 0 {
 		return true, nil
 	}
-	found, err := c.connection.server.Commands.Declared(c.life, c.queue)
+	found, err := c.connection.server.Commands.Declared(c.ctx, c.queue)
 	if isCode(err, eventstore.ChannelNotFound) || err == nil && found.ID != c.queueID {
 		return false, eventstore.NewError(eventstore.ChannelNotFound, "The queue %s was deleted.", c.queue)
 	}

@@ -9,11 +9,11 @@ import (
 	"leat/eventstore"
 )
 
-func (c *consumer) outgoing(deliveries []commands.Delivery) []outgoing {
-	list := make([]outgoing, len(deliveries))
+func (c *consumer) toOutgoing(deliveries []commands.Delivery) []outgoingMessage {
+	list := make([]outgoingMessage, len(deliveries))
 	for i := range deliveries {
 		d := &deliveries[i]
-		list[i] = outgoing{
+		list[i] = outgoingMessage{
 			delivered: delivered{from: &c.source, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
 			priority: d.Priority, redelivered: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
 			quorum: c.quorum, attempt: d.Attempt, id: d.MessageID, causedBy: d.CausedBy,
@@ -22,8 +22,8 @@ func (c *consumer) outgoing(deliveries []commands.Delivery) []outgoing {
 	return list
 }
 
-// outgoing is a message on its way to a client.
-type outgoing struct {
+// outgoingMessage is a message on its way to a client.
+type outgoingMessage struct {
 	delivered
 	id            eventstore.MessageID
 	causedBy      []eventstore.MessageID
@@ -44,7 +44,7 @@ const maxWriteBytes = 128 << 10
 
 // deliver sends messages as the prefetch window allows. It returns the unsent messages if the consumer ends or the
 // window stays full until the timeout.
-func (c *consumer) deliver(list []outgoing, timeout time.Duration) (unsent []outgoing) {
+func (c *consumer) deliver(list []outgoingMessage, timeout time.Duration) (unsent []outgoingMessage) {
 	until := time.Now().Add(timeout)
 	for len(list) > 0 {
 		room := c.await(until)
@@ -58,7 +58,7 @@ func (c *consumer) deliver(list []outgoing, timeout time.Duration) (unsent []out
 		}
 		if n = c.send(list[:n]); n < 0 {
 			c.connection.interrupt()
-			<-c.life.Done()
+			<-c.ctx.Done()
 			return list
 		}
 		if c.noAck {
@@ -75,7 +75,7 @@ func (c *consumer) deliver(list []outgoing, timeout time.Duration) (unsent []out
 
 // await waits for room in the prefetch window, and returns the number of free slots.
 func (c *consumer) await(until time.Time) int {
-	if _, room := c.limit(); room > 0 && c.life.Err() == nil {
+	if _, room := c.limit(); room > 0 && c.ctx.Err() == nil {
 		return room
 	}
 	end := time.NewTimer(time.Until(until))
@@ -88,7 +88,7 @@ func (c *consumer) await(until time.Time) int {
 			}
 		case <-end.C:
 			return 0
-		case <-c.life.Done():
+		case <-c.ctx.Done():
 			return 0
 		}
 	}
@@ -98,14 +98,14 @@ func (c *consumer) await(until time.Time) int {
 func (c *consumer) hasReturned() bool {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
-	return c.returned
+	return c.hasRequeued
 }
 
 func (c *consumer) takeReturned() bool {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
-	returned := c.returned
-	c.returned = false
+	returned := c.hasRequeued
+	c.hasRequeued = false
 	return returned
 }
 
@@ -120,8 +120,8 @@ func (c *consumer) limit() (limit, room int) {
 // freeSlots returns the number of free slots in the prefetch window. The caller holds the channel's mu.
 func (c *consumer) freeSlots() int {
 	room := c.window - c.unsettled - c.uncommitted
-	if ch := c.channel; ch.shared > 0 && !c.noAck {
-		shared := ch.shared - len(ch.unacked) - ch.uncommitted
+	if ch := c.channel; ch.globalPrefetch > 0 && !c.noAck {
+		shared := ch.globalPrefetch - len(ch.unacked) - ch.uncommitted
 		for _, got := range ch.getSources { // messages from basic.get do not count against prefetch
 			shared += got.unsettled + got.uncommitted
 		}
@@ -141,7 +141,7 @@ func (ch *channel) signal() {
 }
 
 // send sends messages until the channel's global prefetch is exhausted. It returns -1 if the client has disconnected.
-func (c *consumer) send(list []outgoing) (sent int) {
+func (c *consumer) send(list []outgoingMessage) (sent int) {
 	sent = -1
 	properties := make([][]byte, len(list))
 	for i := range list {
@@ -173,7 +173,7 @@ func (ch *channel) assignTag(d delivered, noAck bool) uint64 {
 }
 
 // propertiesOf returns the properties of a message. It also finds the exchange from which the message came.
-func (c *connection) propertiesOf(m *outgoing) []byte {
+func (c *connection) propertiesOf(m *outgoingMessage) []byte {
 	m.exchange = c.exchangeOf(m.publishedTo, m.from.queue)
 	m.addCauses(c.server.LogID)
 	list, err := c.encodeProperties(m)

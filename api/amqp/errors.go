@@ -98,8 +98,8 @@ func faultOf(err error) (f *fault, known bool) {
 	return refuse(internalError, "the broker failed; its log tells why"), false
 }
 
-// temporary reports whether an error is transient.
-func temporary(err error) bool {
+// isTemporary reports whether an error is transient.
+func isTemporary(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
 	return ok && (e.Code.Temporary() || e.Code == eventstore.DiskLow)
 }

@@ -127,10 +127,10 @@ func (c *connection) restoreAlternate(ctx context.Context, exchange commands.Dec
 
 // binding is an AMQP binding, resolved to the parts of a link.
 type binding struct {
-	source commands.Declared
-	target eventstore.ChannelID
-	spec   commands.LinkSpec
-	shown  commands.Match // the link's match rule as earlier releases stored it, with plain JSON values
+	source      commands.Declared
+	target      eventstore.ChannelID
+	spec        commands.LinkSpec
+	legacyMatch commands.Match // the link's match rule as earlier releases stored it, with plain JSON values
 }
 
 // binding resolves the source and destination of a binding, and checks the rights on both. If the queue is exclusive to
@@ -164,7 +164,7 @@ func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool
 	}
 	b.target, b.spec = target.ID, commands.LinkSpec{Source: b.source.Name, Target: target.Name}
 	if b.spec.Match, err = matchOf(b.source, key, normalizeBindingArguments(arguments)); err == nil {
-		b.shown, err = matchOf(b.source, key, arguments)
+		b.legacyMatch, err = matchOf(b.source, key, arguments)
 	}
 	return b, cmp.Or(err, locked)
 }
@@ -238,7 +238,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 // links finds the Leat links that represent an AMQP binding, including those that earlier releases stored, perhaps
 // without the routing key.
 func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
-	filter, earlier := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}, b.shown
+	filter, earlier := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}, b.legacyMatch
 	if b.source.Type == commands.Headers && !attributesOf(b.source.AMQP).Keyed {
 		earlier.Pattern = nil
 	}
@@ -248,7 +248,7 @@ func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.Lin
 			return nil, nil
 		}
 		for _, l := range page {
-			if isSame(l.Match, b.spec.Match) || isSame(l.Match, b.shown) || isSame(l.Match, earlier) {
+			if sameMatch(l.Match, b.spec.Match) || sameMatch(l.Match, b.legacyMatch) || sameMatch(l.Match, earlier) {
 				ids = append(ids, l.ID)
 			}
 		}
@@ -259,7 +259,7 @@ func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.Lin
 	}
 }
 
-func isSame(l queries.Match, m commands.Match) bool {
+func sameMatch(l queries.Match, m commands.Match) bool {
 	if l.Type != m.Type || l.Mode != m.Mode || (l.Pattern == nil) != (m.Pattern == nil) || l.Pattern != nil && *l.Pattern != *m.Pattern {
 		return false
 	}

@@ -48,12 +48,12 @@ func (ch *channel) get(m *codec.BasicGet) error {
 		ch.getSources[found.Name] = from
 		ch.mu.Unlock()
 	}
-	message := outgoing{
+	message := outgoingMessage{
 		delivered: delivered{from: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
 		publishedTo: d.PublishedTo, redelivered: d.Redelivered, quorum: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
 	}
 	properties := c.propertiesOf(&message)
-	c.out.send(maxOfReplies, func(b []byte) []byte {
+	c.out.send(maxUnsentReplyBytes, func(b []byte) []byte {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
 		b = appendMethod(b, ch.id, &codec.BasicGetOK{

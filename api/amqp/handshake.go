@@ -85,8 +85,8 @@ func (c *connection) open() error {
 	_ = c.conn.SetDeadline(time.Time{})
 	c.heartbeat = time.Duration(tune.Heartbeat) * time.Second
 	now := time.Now().UnixNano()
-	c.out.last.Store(now)
-	c.held.Store(now)
+	c.out.lastWriteAt.Store(now)
+	c.leasesExtendedAt.Store(now)
 	c.reply(0, &codec.ConnectionOpenOK{})
 	return nil
 }
@@ -154,9 +154,9 @@ func (c *connection) logIn(mechanism, response string) error {
 	c.mu.Lock()
 	c.identity = identity
 	c.mu.Unlock()
-	life, release := c.server.Access.Hold(c.life, identity, access.SignedIn, "")
+	life, release := c.server.Access.Hold(c.sessionCtx, identity, access.SignedIn, "")
 	stop := context.AfterFunc(life, func() {
-		if c.life.Err() != nil {
+		if c.sessionCtx.Err() != nil {
 			return // the connection ended; access was not revoked
 		}
 		f, _ := faultOf(context.Cause(life))

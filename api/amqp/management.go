@@ -14,7 +14,7 @@ import (
 func (s *Server) Management() http.Handler {
 	return management.New(management.Config{
 		Commands: s.Commands, Queries: s.Queries, Access: s.Access, Logger: s.Logger, Budget: s.Budget, Readiness: s.Readiness,
-		Node: "leat@" + s.ID, Version: s.Version, Compatible: rabbitMQVersion, Connections: s.connected, Listener: s.address, Direct: s.direct,
+		Node: "leat@" + s.ID, Version: s.Version, Compatible: rabbitMQVersion, Connections: s.describeConnections, Listener: s.address, Direct: s.direct,
 	})
 }
 
@@ -28,21 +28,21 @@ func (s *Server) address() string {
 	return s.listener.Addr().String()
 }
 
-// connected describes the connections that are open.
-func (s *Server) connected() (list []management.Connection) {
+// describeConnections describes the connections that are open.
+func (s *Server) describeConnections() (list []management.Connection) {
 	for _, c := range s.list() {
-		if c.held.Load() == 0 {
+		if c.leasesExtendedAt.Load() == 0 {
 			continue // skip a connection whose client has not logged in yet
 		}
 		c.mu.Lock()
 		channels, state := slices.Collect(maps.Values(c.channels)), "running"
-		if c.blocked > 0 {
+		if c.blockedOperations > 0 {
 			state = "blocked"
 		}
 		c.mu.Unlock()
 		one := management.Connection{
 			Name: c.name, VHost: c.vhost, User: c.user().User, Channels: len(channels), State: state,
-			Heartbeat: int(c.heartbeat.Seconds()), FrameMax: c.frameMax, Since: c.since.UnixMilli(),
+			Heartbeat: int(c.heartbeat.Seconds()), FrameMax: c.frameMax, Since: c.connectedAt.UnixMilli(),
 			Close: c.evict,
 		}
 		one.Host, one.Port = management.SplitAddress(c.conn.LocalAddr().String())

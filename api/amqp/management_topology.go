@@ -24,7 +24,7 @@ import (
 type localChannel struct{ *channel }
 
 func (s *Server) direct(ctx context.Context, user access.Identity, actor, vhost string) management.Topology {
-	c := &connection{id: rand.Text(), server: s, identity: user, actor: actor, vhost: vhost, work: ctx, failFast: true}
+	c := &connection{id: rand.Text(), server: s, identity: user, actor: actor, vhost: vhost, workCtx: ctx, failFast: true}
 	return localChannel{newChannel(c, 1)}
 }
 
@@ -35,11 +35,11 @@ func (d localChannel) find(at rabbitmq.Address) (commands.Declared, error) {
 	case len(at.Name) > eventstore.MaxLabel || at.Name == "" && !at.Exchange:
 		return commands.Declared{}, refuse(preconditionFailed, "a name has 1 to %d bytes", eventstore.MaxLabel)
 	case !at.Exchange:
-		return d.findQueue(c.work, at.Name)
+		return d.findQueue(c.workCtx, at.Name)
 	case at.Name == "":
 		return commands.Declared{}, refuse(accessRefused, "operation not permitted on the default exchange")
 	}
-	return c.exchange(c.work, at.Name)
+	return c.exchange(c.workCtx, at.Name)
 }
 
 // Declare implements management.Topology.
@@ -89,7 +89,7 @@ func (d localChannel) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
 		return b, err
 	}
 	c, toExchange := d.connection, b.DestinationType == commands.Exchange
-	link, err := d.binding(c.work, b.Source, b.Destination, toExchange, b.RoutingKey, arguments)
+	link, err := d.binding(c.workCtx, b.Source, b.Destination, toExchange, b.RoutingKey, arguments)
 	if err == nil {
 		err = d.bind(b.Source, b.Destination, toExchange, b.RoutingKey, arguments, true, nil)
 	}
@@ -130,7 +130,7 @@ func argumentsFrom(text []byte) (codec.Table, error) {
 func requestError(err error) error {
 	f, known := faultOf(err)
 	switch {
-	case err == nil || !known || temporary(err):
+	case err == nil || !known || isTemporary(err):
 		return err
 	case f.code == accessRefused:
 		return eventstore.NewError(api.Unauthenticated, "%s", f.text)

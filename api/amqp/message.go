@@ -72,7 +72,7 @@ func messageOf(p *codec.Properties, keys []string, log eventstore.LogID) (m comm
 	if m.CausedBy, err = takeCauses(p, log); err != nil {
 		return m, err
 	}
-	var o object
+	var o jsonObject
 	m.ContentType, o.lossy = contentTypeOf(p)
 	o.addHeaders(p.Headers, keys)
 	o.addProperties(p)
@@ -97,7 +97,7 @@ func contentTypeOf(p *codec.Properties) (contentType string, lossy bool) {
 
 // addHeaders adds AMQP headers to the JSON object. It skips repeated and reserved names, which survive only in the
 // amqp-properties header.
-func (o *object) addHeaders(headers codec.Table, keys []string) {
+func (o *jsonObject) addHeaders(headers codec.Table, keys []string) {
 	sorted := append(make(codec.Table, 0, 16), headers...)
 	slices.SortStableFunc(sorted, func(a, b codec.Field) int { return strings.Compare(a.Name, b.Name) })
 	var compared codec.Table
@@ -108,7 +108,7 @@ func (o *object) addHeaders(headers codec.Table, keys []string) {
 		if !unfit || !repeated && f.Name == keysHeader && keys == nil {
 			o.add(f.Name, f.Value)
 		}
-		if value, differs := comparedAs(f.Value); differs && !unfit {
+		if value, differs := normalizeForMatch(f.Value); differs && !unfit {
 			compared = append(compared, codec.Field{Name: f.Name, Value: value})
 		}
 	}
@@ -125,7 +125,7 @@ func (o *object) addHeaders(headers codec.Table, keys []string) {
 	}
 }
 
-func (o *object) addProperties(p *codec.Properties) {
+func (o *jsonObject) addProperties(p *codec.Properties) {
 	for i, text := range textProperties(p) {
 		if *text != "" {
 			o.name(textHeaders[i])
@@ -198,7 +198,7 @@ func storedHeaders(text []byte) (codec.Table, error) {
 }
 
 // encodeProperties returns the properties of a message that a consumer gets.
-func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
+func (c *connection) encodeProperties(m *outgoingMessage) ([]byte, error) {
 	table, err := storedHeaders(m.headers)
 	if err != nil {
 		return nil, err

@@ -35,7 +35,7 @@ func TestPropertiesRoundTrip(t *testing.T) {
 		m, err := messageOf(&p, nil, "")
 		require.NoError(t, err)
 		require.True(t, m.Headers == nil || jsontext.Value(m.Headers).IsValid(), "%s", m.Headers)
-		got, err := new(connection).encodeProperties(&outgoing{contentType: m.ContentType, headers: m.Headers})
+		got, err := new(connection).encodeProperties(&outgoingMessage{contentType: m.ContentType, headers: m.Headers})
 		require.NoError(t, err)
 		require.Equal(t, sent, got)
 	})
@@ -51,7 +51,7 @@ func BenchmarkProperties(b *testing.B) {
 	for b.Loop() {
 		m, err := messageOf(&p, nil, "")
 		if err == nil {
-			_, err = c.encodeProperties(&outgoing{contentType: m.ContentType, headers: m.Headers})
+			_, err = c.encodeProperties(&outgoingMessage{contentType: m.ContentType, headers: m.Headers})
 		}
 		if err != nil {
 			b.Fatal(err)
@@ -82,7 +82,7 @@ func TestChangedHeaders(t *testing.T) {
 	deliver := func() codec.Properties {
 		text, err := json.Marshal(headers)
 		require.NoError(t, err)
-		list, err := new(connection).encodeProperties(&outgoing{contentType: "text/csv", headers: text})
+		list, err := new(connection).encodeProperties(&outgoingMessage{contentType: "text/csv", headers: text})
 		require.NoError(t, err)
 		got, err := codec.ReadProperties(list)
 		require.NoError(t, err)

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// wave is a part of a publish batch, grouped by target exchange or queue. Its groups can be stored concurrently.
-type wave map[target][]*publishing
+// publishStage is a part of a publish batch, grouped by target exchange or queue. Its groups can be stored concurrently.
+type publishStage map[target][]*publishing
 
 // targets returns where a message goes. At the default exchange, CC and BCC name more queues.
 func (p *publishing) targets(list []target) []target {
@@ -25,16 +25,16 @@ func (p *publishing) targets(list []target) []target {
 	return list
 }
 
-// wavesOf splits a batch into waves (parts stored one after another), so that each queue gets an AMQP channel's
-// messages in order. A channel starts a new wave when it switches exchanges. The apart map lists the publish targets
-// that need no new wave, because they share no queue with any other target.
-func wavesOf(batch []*publishing, apart map[target]bool) []wave {
+// splitIntoStages splits a batch into sequential stages, so that each queue gets an AMQP channel's
+// messages in order. A channel starts a new stage when it switches exchanges. The apart map lists the publish targets
+// that need no new stage, because they share no queue with any other target.
+func splitIntoStages(batch []*publishing, apart map[target]bool) []publishStage {
 	type place struct {
-		wave     int
+		stage    int
 		exchange string
 	}
 	var (
-		waves   = []wave{{}}
+		stages  = []publishStage{{}}
 		places  = map[*channel]place{}
 		targets []target
 	)
@@ -42,64 +42,64 @@ func wavesOf(batch []*publishing, apart map[target]bool) []wave {
 		targets = p.targets(targets)
 		for _, t := range targets {
 			if apart[t] {
-				waves[0][t] = append(waves[0][t], p)
+				stages[0][t] = append(stages[0][t], p)
 				continue
 			}
 			at, begun := places[p.channel]
 			if !begun || at.exchange != t.exchange {
 				if at.exchange = t.exchange; begun {
-					at.wave++
+					at.stage++
 				}
 				places[p.channel] = at
 			}
-			if at.wave == len(waves) {
-				waves = append(waves, wave{})
+			if at.stage == len(stages) {
+				stages = append(stages, publishStage{})
 			}
-			waves[at.wave][t] = append(waves[at.wave][t], p)
+			stages[at.stage][t] = append(stages[at.stage][t], p)
 		}
 	}
-	return waves
+	return stages
 }
 
-// fewWaves is the threshold for merging waves, the parts of a publish batch that are written one after another. With
+// stageMergeThreshold is the threshold for merging stages, the parts of a publish batch that are written one after another. With
 // this many or fewer, writing them separately is cheaper than querying the bindings to see which can be merged.
-const fewWaves = 2
+const stageMergeThreshold = 2
 
-// plan splits a batch of publishes into groups (waves) that are stored one after another, so that messages for the same
+// plan splits a batch of publishes into stages that are stored one after another, so that messages for the same
 // queue stay in order. If the bindings cannot be read, it assumes that any two exchanges may route to the same queue.
-func (c *connection) plan(batch []*publishing) []wave {
-	waves := wavesOf(batch, nil)
-	if len(waves) <= fewWaves {
-		return waves
+func (c *connection) plan(batch []*publishing) []publishStage {
+	stages := splitIntoStages(batch, nil)
+	if len(stages) <= stageMergeThreshold {
+		return stages
 	}
-	ctx, cancel := context.WithTimeout(c.work, drainTimeout)
+	ctx, cancel := context.WithTimeout(c.workCtx, drainTimeout)
 	defer cancel()
 	channels := map[target]string{}
-	for _, w := range waves {
+	for _, w := range stages {
 		for t := range w {
 			channel, err := c.channelOf(ctx, t)
 			if err != nil {
-				return waves
+				return stages
 			}
 			channels[t] = channel
 		}
 	}
 	converging, err := c.server.Commands.Converging(ctx, slices.Collect(maps.Values(channels)))
 	if err != nil {
-		return waves
+		return stages
 	}
 	apart := map[target]bool{}
 	for t, channel := range channels {
 		apart[t] = !slices.Contains(converging, channel)
 	}
-	return wavesOf(batch, apart)
+	return splitIntoStages(batch, apart)
 }
 
 // publish stores messages, and confirms them.
 func (c *connection) publish(batch []*publishing) {
-	waves := c.plan(batch)
+	stages := c.plan(batch)
 	originals := map[*publishing]*publishing{} // maps each CC or BCC copy, which has its own outcome, to its original
-	for _, w := range waves {
+	for _, w := range stages {
 		for t, group := range w {
 			for i, p := range group {
 				if t.exchange == "" && t.queue != p.key {
@@ -109,7 +109,7 @@ func (c *connection) publish(batch []*publishing) {
 			}
 		}
 	}
-	for _, w := range waves {
+	for _, w := range stages {
 		var all sync.WaitGroup
 		for t, group := range w {
 			if len(w) == 1 {

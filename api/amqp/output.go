@@ -12,25 +12,25 @@ import (
 // output writes frames to a client. Frames queued during a write are coalesced into the next, so a busy connection
 // needs few system calls and an idle one needs no goroutine.
 type output struct {
-	conn net.Conn
-	last atomic.Int64 // time of the last write
+	conn        net.Conn
+	lastWriteAt atomic.Int64 // time of the last write
 
-	mu      sync.Mutex
-	room    sync.Cond
-	next    []byte // frames for the next write
-	spare   []byte
-	writing bool
-	closed  bool
+	mu             sync.Mutex
+	spaceAvailable sync.Cond
+	next           []byte // frames for the next write
+	spareBuffer    []byte
+	writing        bool
+	closed         bool
 }
 
 const (
-	maxUnsent = 1 << 20  // maximum bytes buffered for a slow client
-	maxKept   = 16 << 10 // capacity of a buffer that an idle connection keeps
+	maxUnsent          = 1 << 20  // maximum bytes buffered for a slow client
+	maxIdleBufferBytes = 16 << 10 // capacity of a buffer that an idle connection keeps
 )
 
 func newOutput(conn net.Conn) *output {
 	o := &output{conn: conn}
-	o.room.L = &o.mu
+	o.spaceAvailable.L = &o.mu
 	return o
 }
 
@@ -39,7 +39,7 @@ func (o *output) send(most int, frames func(b []byte) []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for len(o.next) > most && !o.closed {
-		o.room.Wait()
+		o.spaceAvailable.Wait()
 	}
 	if o.closed {
 		return
@@ -66,20 +66,20 @@ func (o *output) drain() {
 // write writes the queued frames, and reports whether more were queued meanwhile. The caller holds mu.
 func (o *output) write() (more bool) {
 	b := o.next
-	o.next, o.spare = o.spare[:0], nil
+	o.next, o.spareBuffer = o.spareBuffer[:0], nil
 	o.mu.Unlock()
 	_, err := o.conn.Write(b)
-	o.last.Store(time.Now().UnixNano())
+	o.lastWriteAt.Store(time.Now().UnixNano())
 	o.mu.Lock()
-	if o.closed = o.closed || err != nil; cap(b) <= maxKept {
-		o.spare = b
+	if o.closed = o.closed || err != nil; cap(b) <= maxIdleBufferBytes {
+		o.spareBuffer = b
 	}
-	o.room.Broadcast()
+	o.spaceAvailable.Broadcast()
 	if len(o.next) > 0 && !o.closed {
 		return true
 	}
 	o.writing = false
-	if cap(o.next) > maxKept {
+	if cap(o.next) > maxIdleBufferBytes {
 		o.next = nil
 	}
 	return false
@@ -100,6 +100,6 @@ func (o *output) sendHeartbeat() {
 func (o *output) close() {
 	o.mu.Lock()
 	o.closed = true
-	o.room.Broadcast()
+	o.spaceAvailable.Broadcast()
 	o.mu.Unlock()
 }

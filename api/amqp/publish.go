@@ -30,7 +30,7 @@ type publishing struct {
 	copies        []string      // additional routing keys from CC and BCC
 	delay         time.Duration // x-delay, which only a delayed exchange heeds
 	size          int           // body size in bytes
-	begun         bool          // the content header has arrived
+	hasHeader     bool          // the content header has arrived
 
 	done     bool // the message was stored or rejected
 	unrouted bool
@@ -61,7 +61,7 @@ func (ch *channel) publish(m *codec.BasicPublish) error {
 func (ch *channel) receive(frame codec.Frame) error {
 	p := ch.content
 	switch {
-	case frame.Type == codec.FrameHeader && !p.begun:
+	case frame.Type == codec.FrameHeader && !p.hasHeader:
 		size, list, err := codec.ReadHeader(frame.Payload)
 		if err != nil {
 			return refuse(syntaxError, "%v", err)
@@ -70,7 +70,7 @@ func (ch *channel) receive(frame codec.Frame) error {
 			ch.content = nil
 			return refuse(preconditionFailed, "message size %d is larger than configured max size %d", size, maxBodyBytes)
 		}
-		p.begun, p.size = true, int(size)
+		p.hasHeader, p.size = true, int(size)
 		if err := ch.readProperties(p, list); err != nil {
 			ch.content = nil
 			return err
@@ -79,7 +79,7 @@ func (ch *channel) receive(frame codec.Frame) error {
 			ch.releaseMemory()
 			return err
 		}
-	case frame.Type == codec.FrameBody && p.begun && len(p.message.Payload)+len(frame.Payload) <= p.size:
+	case frame.Type == codec.FrameBody && p.hasHeader && len(p.message.Payload)+len(frame.Payload) <= p.size:
 		if p.message.Payload == nil {
 			p.message.Payload = make([]byte, 0, p.size)
 		}
@@ -88,10 +88,10 @@ func (ch *channel) receive(frame codec.Frame) error {
 		return refuse(unexpectedFrame, "a frame of type %d came at the wrong place of a message", frame.Type)
 	}
 	if len(p.message.Payload) < p.size {
-		ch.bodyIdleTicks.Store(movingBody)
+		ch.bodyIdleTicks.Store(bodyInProgress)
 		return nil
 	}
-	ch.bodyIdleTicks.Store(idleBody)
+	ch.bodyIdleTicks.Store(noBodyPending)
 	ch.content = nil
 	if ch.confirming {
 		ch.published++
@@ -111,15 +111,15 @@ func (ch *channel) receive(frame codec.Frame) error {
 		ch.tx.published = append(ch.tx.published, p)
 	} else {
 		ch.connection.pending.published = append(ch.connection.pending.published, p)
-		ch.connection.pending.bytes += ch.charged
-		ch.charged = 0
+		ch.connection.pending.bytes += ch.chargedBytes
+		ch.chargedBytes = 0
 	}
 	return nil
 }
 
 // readProperties reads the properties of a message.
 func (ch *channel) readProperties(p *publishing, list []byte) error {
-	if !bytes.Equal(list, ch.last.properties) || ch.last.properties == nil {
+	if !bytes.Equal(list, ch.lastContent.properties) || ch.lastContent.properties == nil {
 		properties, err := codec.ReadProperties(list)
 		if err != nil {
 			return refuse(syntaxError, "%v", err)
@@ -139,12 +139,12 @@ func (ch *channel) readProperties(p *publishing, list []byte) error {
 		if err != nil {
 			return err
 		}
-		ch.last = lastContent{bytes.Clone(list), message, copies, delayOf(properties.Headers)}
+		ch.lastContent = lastContent{bytes.Clone(list), message, copies, delayOf(properties.Headers)}
 	}
-	p.message, p.properties, p.copies = ch.last.message, ch.last.properties, ch.last.copies
-	p.message.RoutingKey, p.delay = p.key, ch.last.delay
+	p.message, p.properties, p.copies = ch.lastContent.message, ch.lastContent.properties, ch.lastContent.copies
+	p.message.RoutingKey, p.delay = p.key, ch.lastContent.delay
 	if len(list)+len(p.message.Headers) > maxCachedProperties {
-		ch.last = lastContent{}
+		ch.lastContent = lastContent{}
 	}
 	return nil
 }
@@ -221,7 +221,7 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 			p.done, p.unrouted = true, t.exchange != "" && len(outcome.RoutedTo) == 0
 		case outcome.Err.Code == eventstore.QueueFull:
 			p.done, p.refused = true, true
-		case temporary(outcome.Err):
+		case isTemporary(outcome.Err):
 			if err := c.handleUnknownOutcome(outcome.Err, left[i:i+1]); err != nil {
 				wait = err
 			}
@@ -283,7 +283,7 @@ func (c *connection) respond(batch []*publishing) {
 		count[ch] = 0
 		return b
 	}
-	c.out.send(maxOfReplies, func(b []byte) []byte {
+	c.out.send(maxUnsentReplyBytes, func(b []byte) []byte {
 		for _, p := range batch {
 			if p.unrouted && p.mandatory {
 				b = appendMethod(b, p.channel.id, &codec.BasicReturn{ReplyCode: noRoute, ReplyText: codeNames[noRoute], Exchange: p.exchange, RoutingKey: p.key})

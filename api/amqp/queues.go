@@ -71,9 +71,9 @@ type exclusiveQueue struct {
 func (c *connection) keepExclusive(channel string, queue exclusiveQueue) error {
 	d := rabbitmq.Declaration{Address: c.queueAt(c.queueName(channel)), Arguments: queue.arguments}
 	if d.Arguments["x-expires"] == nil && c.server.Access.VHost(c.vhost).Definition(d)["expires"] == nil {
-		return c.server.Commands.Touch(c.work, channel, 0)
+		return c.server.Commands.Touch(c.workCtx, channel, 0)
 	}
-	_, err := c.server.Commands.Declared(c.work, channel)
+	_, err := c.server.Commands.Declared(c.workCtx, channel)
 	if isCode(err, eventstore.ChannelNotFound) {
 		c.forgetExclusive(channel, queue.id)
 	}
@@ -189,7 +189,7 @@ func (c *connection) queueDeclaration(name string, m *codec.QueueDeclare, found 
 		(found.ID == 0 || rabbitmq.QueueType(attributesOf(found.AMQP).Arguments) == kind) {
 		arguments = append(codec.Table{{Name: "x-queue-type", Value: kind}}, arguments...)
 	}
-	d.Declaration = rabbitmq.Declaration{Address: c.queueAt(name), Arguments: valuesOf(arguments), AutoDelete: m.AutoDelete, Exclusive: m.Exclusive}
+	d.Declaration = rabbitmq.Declaration{Address: c.queueAt(name), Arguments: rabbitMQArguments(arguments), AutoDelete: m.AutoDelete, Exclusive: m.Exclusive}
 	d.attributes = attributes{Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete, Arguments: argumentsOf(arguments)}
 	if m.Exclusive {
 		d.attributes.Owner, d.attributes.Connection = c.server.ID, c.id
@@ -199,7 +199,7 @@ func (c *connection) queueDeclaration(name string, m *codec.QueueDeclare, found 
 
 // depth counts the messages that a queue could deliver now, or that a stream has.
 func (c *connection) depth(channel string) (uint32, error) {
-	n, err := c.server.Commands.Ready(c.work, channel)
+	n, err := c.server.Commands.Ready(c.workCtx, channel)
 	return uint32(min(n, math.MaxUint32)), err
 }
 

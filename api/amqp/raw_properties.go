@@ -12,7 +12,7 @@ import (
 // properties in a header (rawHeader), but a correction or a non-AMQP client may have changed the message since without
 // updating that header. So the JSON headers and content type are authoritative, and the original only supplies the
 // exact AMQP form of unchanged values.
-func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
+func decodeProperties(m *outgoingMessage, table codec.Table) codec.Properties {
 	exact, original, ok := readRaw(table)
 	if !ok {
 		return shownProperties(m.contentType, uint8(m.priority), table)
@@ -32,7 +32,7 @@ func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
 	for i, text := range textProperties(&exact) {
 		applyPropertyEdit(text, *was[i], *is[i])
 	}
-	exact.Headers = followHeaders(exact.Headers, then.Headers, now.Headers)
+	exact.Headers = applyHeaderEdits(exact.Headers, then.Headers, now.Headers)
 	return exact
 }
 
@@ -50,7 +50,7 @@ func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bo
 	if err != nil {
 		return p, nil, false
 	}
-	var o object
+	var o jsonObject
 	o.addHeaders(p.Headers, nil)
 	o.addProperties(&p)
 	text, err := o.end()
@@ -68,9 +68,9 @@ func applyPropertyEdit[T comparable](exact *T, then, now T) {
 	}
 }
 
-// followHeaders applies the changes made to the JSON headers since the publish to the original AMQP headers.
-func followHeaders(exact, then, now codec.Table) codec.Table {
-	outdated := byName(then)
+// applyHeaderEdits applies the changes made to the JSON headers since the publish to the original AMQP headers.
+func applyHeaderEdits(exact, then, now codec.Table) codec.Table {
+	outdated := tableToMap(then)
 	var changed codec.Table
 	for _, f := range now {
 		if was, known := outdated[f.Name]; known && sameJSON(was, f.Value) {
@@ -82,7 +82,7 @@ func followHeaders(exact, then, now codec.Table) codec.Table {
 	return append(slices.DeleteFunc(exact, func(f codec.Field) bool { _, found := outdated[f.Name]; return found }), changed...)
 }
 
-func byName(table codec.Table) map[string]any {
+func tableToMap(table codec.Table) map[string]any {
 	values := make(map[string]any, len(table))
 	for _, f := range table {
 		values[f.Name] = f.Value
@@ -96,7 +96,7 @@ func sameJSON(then, now any) bool {
 	switch was := then.(type) {
 	case codec.Table:
 		is, ok := now.(codec.Table)
-		values := byName(was)
+		values := tableToMap(was)
 		return ok && len(is) == len(was) && !slices.ContainsFunc(is, func(f codec.Field) bool {
 			value, known := values[f.Name]
 			return !known || !sameJSON(value, f.Value)

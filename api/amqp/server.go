@@ -148,7 +148,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	case <-ctx.Done():
 		for _, c := range s.list() {
 			c.interrupt()
-			c.endWork()
+			c.cancelWork()
 		}
 		return ctx.Err()
 	}

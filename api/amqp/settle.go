@@ -41,8 +41,8 @@ type settlement struct {
 	kind settlementKind
 }
 
-// settled is a settlement that waits for tx.commit.
-type settled struct {
+// txSettlement is a settlement that waits for tx.commit.
+type txSettlement struct {
 	settlement
 	tag uint64
 }
@@ -58,32 +58,32 @@ type source struct {
 	// The channel's mu guards these fields.
 	unsettled   int  // unacked messages
 	uncommitted int  // messages settled in an open transaction, which still count against prefetch
-	returned    bool // the client requeued a message, which must precede the read-ahead messages
+	hasRequeued bool // the client requeued a message, which must precede the read-ahead messages
 
 	mu       sync.Mutex
 	pending  []settlement
-	working  chan struct{} // closed when all pending settlements are stored; nil while idle
+	flushed  chan struct{} // closed when all pending settlements are stored; nil while idle
 	linger   int           // how many acks may be held back for batching
 	flushNow chan struct{} // closed to flush held-back acks; nil if there are none
 }
 
 // handle is the broker-side object through which deliveries are settled: a queue consumer or a stream subscription.
 type handle interface {
-	free(d delivered) // frees a prefetch slot
+	freeSlots(d delivered) // frees a prefetch slot
 	settle(ctx context.Context, how settlementKind, list []settlement) error
-	hold(ctx context.Context) error
+	extendLeases(ctx context.Context) error
 	close()
 }
 
 func (s *source) add(one settlement) {
 	if s.handle != nil {
-		s.handle.free(one.delivered)
+		s.handle.freeSlots(one.delivered)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pending = append(s.pending, one)
-	if s.working == nil {
-		s.working = make(chan struct{})
+	if s.flushed == nil {
+		s.flushed = make(chan struct{})
 		s.flushNow = make(chan struct{})
 		s.connection.server.Commands.Go(s.work)
 	}
@@ -133,14 +133,14 @@ func (s *source) work() {
 		}
 		s.mu.Lock()
 	}
-	close(s.working)
-	s.working = nil
+	close(s.flushed)
+	s.flushed = nil
 }
 
 // finish waits until all pending settlements have been stored.
 func (s *source) finish() {
 	s.mu.Lock()
-	working := s.working
+	working := s.flushed
 	s.flushAcks()
 	s.mu.Unlock()
 	if working != nil {
@@ -154,17 +154,17 @@ func (ch *channel) trackUnacked(tag uint64, d delivered) {
 	d.from.unsettled++
 }
 
-// take removes a delivery from unacked and returns it. The caller holds mu.
-func (ch *channel) take(tag uint64) delivered {
+// removeUnacked removes a delivery from unacked and returns it. The caller holds mu.
+func (ch *channel) removeUnacked(tag uint64) delivered {
 	d := ch.unacked[tag]
 	delete(ch.unacked, tag)
 	d.from.unsettled--
 	return d
 }
 
-// upTo returns the unacked tags up to last, in order. The caller holds mu, and must remove all of them.
-func (ch *channel) upTo(last uint64) (tags []uint64) {
-	if first := ch.first; last-first > 4*uint64(len(ch.unacked)) && last > first { // few tags in the range are unacked, so scanning the map is cheaper
+// unackedUpTo returns the unacked tags up to last, in order. The caller holds mu, and must remove all of them.
+func (ch *channel) unackedUpTo(last uint64) (tags []uint64) {
+	if first := ch.minUnackedTag; last-first > 4*uint64(len(ch.unacked)) && last > first { // few tags in the range are unacked, so scanning the map is cheaper
 		for tag := range ch.unacked {
 			if tag <= last {
 				tags = append(tags, tag)
@@ -178,7 +178,7 @@ func (ch *channel) upTo(last uint64) (tags []uint64) {
 			}
 		}
 	}
-	ch.first = max(ch.first, last+1)
+	ch.minUnackedTag = max(ch.minUnackedTag, last+1)
 	return tags
 }
 
@@ -193,10 +193,10 @@ func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 	}
 	tags := []uint64{tag}
 	if multiple {
-		tags = ch.upTo(tag)
+		tags = ch.unackedUpTo(tag)
 	}
 	for _, tag := range tags {
-		s := settled{settlement{ch.take(tag), how}, tag}
+		s := txSettlement{settlement{ch.removeUnacked(tag), how}, tag}
 		if ch.tx != nil {
 			ch.tx.settled = append(ch.tx.settled, s)
 			s.from.uncommitted++
@@ -205,7 +205,7 @@ func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 		}
 		s.from.add(s.settlement)
 		if _, queue := s.from.handle.(queueHandle); queue && how == requeued {
-			s.from.returned = true
+			s.from.hasRequeued = true
 		}
 	}
 	ch.signal()
@@ -216,8 +216,8 @@ func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 func (ch *channel) takeAll() (list []delivered) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	for _, tag := range ch.upTo(ch.tag) {
-		list = append(list, ch.take(tag))
+	for _, tag := range ch.unackedUpTo(ch.tag) {
+		list = append(list, ch.removeUnacked(tag))
 	}
 	ch.signal()
 	return list
@@ -275,7 +275,7 @@ func (s *source) apply(ctx context.Context, how settlementKind, list []settlemen
 	if s.handle != nil {
 		return s.handle.settle(ctx, how, list)
 	}
-	request := commands.SettleRequest{Queue: s.queue, Actor: s.connection.actor, Receipts: textsOf(list)}
+	request := commands.SettleRequest{Queue: s.queue, Actor: s.connection.actor, Receipts: receiptStrings(list)}
 	if how == acked {
 		_, err := s.connection.server.Commands.Ack(ctx, request)
 		return err
@@ -291,7 +291,7 @@ func nackOf(how settlementKind, request commands.SettleRequest) commands.NackReq
 	return commands.NackRequest{SettleRequest: request, Action: commands.DeadLetterAction}
 }
 
-func textsOf(list []settlement) []string {
+func receiptStrings(list []settlement) []string {
 	texts := make([]string, len(list))
 	for i, s := range list {
 		texts[i] = s.receipt.String()
@@ -310,13 +310,13 @@ func (h queueHandle) settle(ctx context.Context, how settlementKind, list []sett
 		}
 		return h.AckReceipts(ctx, receipts)
 	}
-	_, err := h.Nack(ctx, nackOf(how, commands.SettleRequest{Receipts: textsOf(list)}))
+	_, err := h.Nack(ctx, nackOf(how, commands.SettleRequest{Receipts: receiptStrings(list)}))
 	return err
 }
 
-func (h queueHandle) free(d delivered)               { h.Free(d.receipt) }
-func (h queueHandle) hold(ctx context.Context) error { return h.Hold(ctx) }
-func (h queueHandle) close()                         { h.Close() }
+func (h queueHandle) freeSlots(d delivered)                  { h.Free(d.receipt) }
+func (h queueHandle) extendLeases(ctx context.Context) error { return h.Hold(ctx) }
+func (h queueHandle) close()                                 { h.Close() }
 
 // extendLeases extends the leases of unsettled messages and keeps exclusive queues alive. It also expires the cached exchanges,
 // which a client of another broker may have redeclared as internal.
@@ -327,7 +327,7 @@ func (c *connection) extendLeases() {
 	queues := maps.Clone(c.exclusive)
 	c.mu.Unlock()
 	for name, queue := range queues {
-		if err := c.keepExclusive(name, queue); err != nil && !temporary(err) && !isCode(err, eventstore.ChannelNotFound) {
+		if err := c.keepExclusive(name, queue); err != nil && !isTemporary(err) && !isCode(err, eventstore.ChannelNotFound) {
 			c.server.Logger.Warn("note that an AMQP client uses its queue", "queue", name, "error", err)
 		}
 	}
@@ -335,13 +335,13 @@ func (c *connection) extendLeases() {
 		for _, s := range ch.sources() {
 			var err error
 			if s.handle != nil {
-				err = s.handle.hold(c.work)
+				err = s.handle.extendLeases(c.workCtx)
 			} else if list := ch.unsettledGets(s); len(list) > 0 {
-				_, _, err = c.server.Commands.Extend(c.work, commands.ExtendRequest{
-					SettleRequest: commands.SettleRequest{Queue: s.queue, Actor: c.actor, Receipts: textsOf(list)}, Lease: lease,
+				_, _, err = c.server.Commands.Extend(c.workCtx, commands.ExtendRequest{
+					SettleRequest: commands.SettleRequest{Queue: s.queue, Actor: c.actor, Receipts: receiptStrings(list)}, Lease: lease,
 				})
 			}
-			if err != nil && !temporary(err) && c.work.Err() == nil {
+			if err != nil && !isTemporary(err) && c.workCtx.Err() == nil {
 				c.server.Logger.Warn("extend the leases of an AMQP client: its deliveries may come again", "queue", s.queue, "error", err)
 			}
 		}

@@ -32,7 +32,7 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 	c.handle = s
 	return func() error {
 		for {
-			batch, err := s.next(c.life)
+			batch, err := s.next(c.ctx)
 			if err == nil {
 				err = c.connection.allowConsume(c.queue)
 			}
@@ -43,17 +43,17 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 			if err != nil {
 				return err
 			}
-			list := make([]outgoing, len(batch.Messages))
+			list := make([]outgoingMessage, len(batch.Messages))
 			for i, message := range batch.Messages {
-				list[i] = outgoing{
+				list[i] = outgoingMessage{
 					delivered: delivered{from: &c.source, offset: message.Offset}, contentType: message.ContentType,
 					headers: message.Headers, key: message.RoutingKey, payload: message.Payload, id: message.MessageID, causedBy: message.CausedBy,
 					publishedTo:  cmp.Or(sources[message.OriginMessageID], c.queue),
 					addedHeaders: []codec.Field{{Name: "x-stream-offset", Value: int64(message.Offset)}},
 				}
 			}
-			for len(list) > 0 && c.life.Err() == nil {
-				list = c.deliver(list, idle)
+			for len(list) > 0 && c.ctx.Err() == nil {
+				list = c.deliver(list, idleWait)
 			}
 		}
 	}, nil
@@ -69,7 +69,7 @@ func (c *consumer) sourcesOf(messages []*eventstore.StreamMessage) (sources map[
 	}
 	if len(origins) > 0 {
 		err = c.connection.retryWhileUnavailable(func(context.Context) error {
-			sources, err = c.connection.server.Commands.PublishedTo(c.life, origins)
+			sources, err = c.connection.server.Commands.PublishedTo(c.ctx, origins)
 			return err
 		})
 	}
@@ -142,7 +142,7 @@ func (h *streamHandle) subscribe() error {
 		if err != nil {
 			return err
 		}
-		h.reached(s.Subscribed().Next)
+		h.setResumePosition(s.Subscribed().Next)
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if h.current = s; h.closed {
@@ -152,23 +152,23 @@ func (h *streamHandle) subscribe() error {
 	})
 }
 
-func (h *streamHandle) reached(at eventstore.StreamPosition) {
+func (h *streamHandle) setResumePosition(at eventstore.StreamPosition) {
 	h.request.Start = eventstore.Start{Kind: eventstore.StartOffset, Epoch: at.Epoch, Offset: at.Offset}
 }
 
 // next returns the next batch. It resubscribes if a restore has started a new epoch (generation of the stream's
 // offsets) but kept all delivered messages. AMQP has no epochs, so the client could not do that safely itself.
 func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error) {
-	batch, err := h.current.Next(ctx, idle)
-	if temporary(err) {
+	batch, err := h.current.Next(ctx, idleWait)
+	if isTemporary(err) {
 		h.current.Close()
 		return eventstore.StreamBatch{}, h.subscribe()
 	}
-	h.reached(batch.Next)
+	h.setResumePosition(batch.Next)
 	return batch, err
 }
 
-func (h *streamHandle) free(d delivered) {
+func (h *streamHandle) freeSlots(d delivered) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	_ = h.current.Ack(eventstore.Lease{}, d.offset) // the ack only grants flow-control credit, which a closed subscription does not need
@@ -183,4 +183,4 @@ func (h *streamHandle) close() {
 
 // settle does nothing, because a stream keeps its messages however the client settles them.
 func (h *streamHandle) settle(context.Context, settlementKind, []settlement) error { return nil }
-func (h *streamHandle) hold(context.Context) error                                 { return nil }
+func (h *streamHandle) extendLeases(context.Context) error                         { return nil }

@@ -45,7 +45,7 @@ func (ch *channel) commit() error {
 
 // settleCommitted frees the prefetch slots of a committed transaction and applies its rejections. As in RabbitMQ,
 // requeues come before dead-lettering.
-func (ch *channel) settleCommitted(list []settled) {
+func (ch *channel) settleCommitted(list []txSettlement) {
 	var dead []settlement
 	ch.mu.Lock()
 	ch.endUncommitted(list)
@@ -59,7 +59,7 @@ func (ch *channel) settleCommitted(list []settled) {
 			dead = append(dead, s.settlement)
 		}
 		if s.from.handle != nil {
-			s.from.handle.free(s.delivered)
+			s.from.handle.freeSlots(s.delivered)
 		}
 	}
 	ch.signal()
@@ -77,7 +77,7 @@ func (ch *channel) settleCommitted(list []settled) {
 
 // endUncommitted stops counting the messages settled in a finished transaction against the prefetch limit. The caller
 // holds mu.
-func (ch *channel) endUncommitted(list []settled) {
+func (ch *channel) endUncommitted(list []txSettlement) {
 	for _, s := range list {
 		s.from.uncommitted--
 	}
@@ -87,7 +87,7 @@ func (ch *channel) endUncommitted(list []settled) {
 // markReturned flags the consumers that must get a requeued message before any other waiting message. These are the
 // queue consumers whose first settlement in the list is a requeue, and whose prefetch window was full before it. The
 // caller holds mu.
-func (ch *channel) markReturned(list []settled) {
+func (ch *channel) markReturned(list []txSettlement) {
 	first, count := map[*source]settlementKind{}, map[*source]int{}
 	for _, s := range list {
 		if count[s.from]++; count[s.from] == 1 {
@@ -96,7 +96,7 @@ func (ch *channel) markReturned(list []settled) {
 	}
 	for _, c := range ch.consumers {
 		if _, queue := c.handle.(queueHandle); queue && first[&c.source] == requeued && c.freeSlots() <= count[&c.source] {
-			c.returned = true
+			c.hasRequeued = true
 		}
 	}
 }
@@ -111,8 +111,8 @@ type atomicBatch struct {
 // txPart holds a transaction's messages for one exchange or queue, as many as fit into one publish request.
 type txPart struct {
 	target
-	of    []*publishing
-	bytes int
+	messages []*publishing
+	bytes    int
 }
 
 func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
@@ -124,11 +124,11 @@ func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
 			var part *txPart
 			for _, p := range w[t] {
 				p.unrouted = true // cleared once one of its targets routes the message
-				if part == nil || len(part.of) == maxBatchMessages || part.bytes+p.bytes() > maxBatchBytes {
+				if part == nil || len(part.messages) == maxBatchMessages || part.bytes+p.bytes() > maxBatchBytes {
 					part = &txPart{target: t}
 					parts = append(parts, part)
 				}
-				part.of, part.bytes = append(part.of, p), part.bytes+p.bytes()
+				part.messages, part.bytes = append(part.messages, p), part.bytes+p.bytes()
 			}
 		}
 	}
@@ -139,7 +139,7 @@ func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
 // flow-control credit.
 func (s settlement) acksInQueue() bool { return s.kind == acked && s.receipt != eventstore.Receipt{} }
 
-func (c *connection) acksOf(list []settled) (acks []commands.SettleRequest) {
+func (c *connection) acksOf(list []txSettlement) (acks []commands.SettleRequest) {
 	by := map[*source][]settlement{}
 	for _, s := range list {
 		if s.acksInQueue() {
@@ -148,7 +148,7 @@ func (c *connection) acksOf(list []settled) (acks []commands.SettleRequest) {
 	}
 	for from, all := range by {
 		for some := range slices.Chunk(all, maxReceipts) {
-			acks = append(acks, commands.SettleRequest{Queue: from.queue, Actor: c.actor, Receipts: textsOf(some)})
+			acks = append(acks, commands.SettleRequest{Queue: from.queue, Actor: c.actor, Receipts: receiptStrings(some)})
 		}
 	}
 	return acks
@@ -163,11 +163,11 @@ func (c *connection) transact(ctx context.Context, u *atomicBatch) error {
 			return err
 		}
 		result, err := c.server.Commands.Transact(ctx, commands.Transaction{Publish: requests, Ack: u.acks, NoAutoCause: !u.autoCause})
-		if i, gone := gonePart(err, "ack"); gone {
+		if i, gone := partWithDeletedChannel(err, "ack"); gone {
 			u.acks = slices.Delete(u.acks, i, i+1)
 			continue
 		}
-		if i, gone := gonePart(err, "publish"); gone {
+		if i, gone := partWithDeletedChannel(err, "publish"); gone {
 			if err := c.handleMissingTarget(ctx, u.parts[i].target, nil); err != nil {
 				return err
 			}
@@ -184,7 +184,7 @@ func (c *connection) transact(ctx context.Context, u *atomicBatch) error {
 
 func (u *atomicBatch) markRouted(result commands.TransactionResult) {
 	for i, part := range u.parts {
-		for n, p := range part.of {
+		for n, p := range part.messages {
 			p.unrouted = !result.Duplicate && part.exchange != "" && len(result.Publish[i].Messages[n].RoutedTo) == 0
 		}
 	}
@@ -194,16 +194,16 @@ func (c *connection) requestsOf(ctx context.Context, parts []*txPart) ([]command
 	requests := make([]commands.PublishRequest, len(parts))
 	for i, part := range parts {
 		var err error
-		if requests[i], err = c.requestOf(ctx, part.target, part.of); err != nil {
+		if requests[i], err = c.requestOf(ctx, part.target, part.messages); err != nil {
 			return nil, err
 		}
 	}
 	return requests, nil
 }
 
-// gonePart reports whether err means that a channel used by a transaction was deleted or redeclared. It also returns
+// partWithDeletedChannel reports whether err means that a channel used by a transaction was deleted or redeclared. It also returns
 // the index of the affected entry, parsed from the error's field path. list names the request's array in that path.
-func gonePart(err error, list string) (i int, gone bool) {
+func partWithDeletedChannel(err error, list string) (i int, gone bool) {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || e.Code != eventstore.ChannelNotFound && e.Code != eventstore.ReceiptUnknown {
 		return 0, false

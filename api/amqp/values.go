@@ -12,14 +12,14 @@ import (
 	"leat/api/amqp/internal/codec"
 )
 
-// object builds a JSON object, without reflection for common types.
-type object struct {
+// jsonObject builds a JSON object, without reflection for common types.
+type jsonObject struct {
 	text  []byte
 	lossy bool // some name or value does not survive a JSON round trip
 	err   error
 }
 
-func (o *object) name(name string) {
+func (o *jsonObject) name(name string) {
 	if o.text == nil {
 		o.text = append(make([]byte, 0, 128), '{')
 	} else {
@@ -29,19 +29,19 @@ func (o *object) name(name string) {
 	o.text = append(o.text, ':')
 }
 
-func (o *object) quote(text string) {
+func (o *jsonObject) quote(text string) {
 	valid := storable(text)
 	o.lossy = o.lossy || valid != text
 	o.text, _ = jsontext.AppendQuote(o.text, valid) // only invalid UTF-8 fails
 }
 
-func (o *object) number(name string, n uint64) {
+func (o *jsonObject) number(name string, n uint64) {
 	o.name(name)
 	o.text = strconv.AppendUint(o.text, n, 10)
 	o.lossy = o.lossy || n > math.MaxInt64
 }
 
-func (o *object) add(name string, value any) {
+func (o *jsonObject) add(name string, value any) {
 	o.name(name)
 	switch v := value.(type) {
 	case string:
@@ -63,7 +63,7 @@ func (o *object) add(name string, value any) {
 }
 
 // end returns the object, or nil if it is empty.
-func (o *object) end() ([]byte, error) {
+func (o *jsonObject) end() ([]byte, error) {
 	if o.text == nil {
 		return nil, o.err
 	}
@@ -125,9 +125,9 @@ func toJSON(value any) (as any, same bool) {
 	}
 }
 
-// comparedAs normalizes a value for matching in a headers exchange, and reports whether the result differs from
+// normalizeForMatch normalizes a value for matching in a headers exchange, and reports whether the result differs from
 // toJSON's. RabbitMQ treats bytes and strings alike, and both float sizes.
-func comparedAs(value any) (as any, differs bool) {
+func normalizeForMatch(value any) (as any, differs bool) {
 	switch v := value.(type) {
 	case []byte:
 		if text := string(v); len(v) <= maxComparedBytes && storable(text) == text {

@@ -72,7 +72,7 @@ type CopyConfig struct {
 // CopyEvents writes all selected events as NDJSON. It writes only complete lines, and returns the position of the last
 // one. With Follow, it reconnects after a lost connection, and continues after this position.
 func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, config CopyConfig) (last domain.Position, err error) {
-	copied := &lineCopy{to: w}
+	copied := &eventCopier{to: w}
 	var wait backoff
 	for resumed := false; ; resumed = true {
 		response, err := c.requestEvents(ctx, f)
@@ -81,14 +81,14 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 			if resumed && config.OnResumed != nil {
 				config.OnResumed(f.From)
 			}
-			err = copied.all(response.Body)
+			err = copied.copyBody(response.Body)
 			_ = response.Body.Close()
 		}
-		if copied.last > 0 {
-			f.From, f.Cursor = copied.last+1, ""
+		if copied.lastPosition > 0 {
+			f.From, f.Cursor = copied.lastPosition+1, ""
 		}
 		if err == nil || !f.Follow || ctx.Err() != nil || copied.broken || !canResume(err, resumed) {
-			return copied.last, err
+			return copied.lastPosition, err
 		}
 		if f.Limit > 0 {
 			f.Limit -= copied.lines
@@ -99,7 +99,7 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 			config.OnLost(err, d)
 		}
 		if !supervise.Sleep(ctx, d) {
-			return copied.last, ctx.Err()
+			return copied.lastPosition, ctx.Err()
 		}
 	}
 }
@@ -121,17 +121,17 @@ func (e *brokenResponseError) Error() string { return "read events: " + e.err.Er
 
 func (e *brokenResponseError) Unwrap() error { return e.err }
 
-// lineCopy copies the lines of an NDJSON event response to a writer unchanged, and tracks the last event copied.
-type lineCopy struct {
-	to     io.Writer
-	buffer []byte
-	last   domain.Position // position of the last event copied
-	lines  int
-	broken bool // the writer has failed
+// eventCopier copies the lines of an NDJSON event response to a writer unchanged, and tracks the last event copied.
+type eventCopier struct {
+	to           io.Writer
+	buffer       []byte
+	lastPosition domain.Position // position of the last event copied
+	lines        int
+	broken       bool // the writer has failed
 }
 
-// all copies a whole response body.
-func (l *lineCopy) all(from io.Reader) error {
+// copyBody copies a whole response body.
+func (l *eventCopier) copyBody(from io.Reader) error {
 	rest := 0 // length of an incomplete line
 	for {
 		if len(l.buffer)-rest < lineBuffer/2 {
@@ -161,7 +161,7 @@ func (l *lineCopy) all(from io.Reader) error {
 
 // write copies complete lines, except heartbeats. If the last line is an error report from the server, it returns that
 // error.
-func (l *lineCopy) write(text []byte) error {
+func (l *eventCopier) write(text []byte) error {
 	if text[0] == '\n' || bytes.Contains(text, []byte("\n\n")) {
 		text = withoutEmptyLines(text)
 	}
@@ -177,7 +177,7 @@ func (l *lineCopy) write(text []byte) error {
 			return fmt.Errorf("write events: %w", err)
 		}
 		l.lines += bytes.Count(text, []byte{'\n'})
-		l.last = positionOf(text[begin:], l.last)
+		l.lastPosition = positionOf(text[begin:], l.lastPosition)
 	}
 	return reason
 }

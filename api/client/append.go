@@ -53,7 +53,7 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 	}
 	began := time.Now()
 	result, lost, err := retryUntilKnown(ctx, func() (api.PublishResult, error) {
-		return c.publishWithRetries(ctx, request{raw: data, contentType: api.ContentJSON}, stream, appendSilence)
+		return c.publishWithRetries(ctx, request{raw: data, contentType: api.ContentJSON}, stream, appendAttemptTimeout)
 	})
 	switch {
 	case err == nil || lost == nil || len(messages) == 0 || refusedWith(err, domain.DedupConflict):
@@ -71,8 +71,8 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 }
 
 const (
-	appendSilence = 45 * time.Second // timeout per attempt; exceeds the broker's 30 s wait for a locked stream
-	repeatFor     = time.Minute
+	appendAttemptTimeout = 45 * time.Second // timeout per attempt; exceeds the broker's 30 s wait for a locked stream
+	appendRetryTimeout   = time.Minute
 )
 
 // retryUntilKnown makes an idempotent call. If the outcome is unknown, it retries until the call succeeds or fails
@@ -86,17 +86,17 @@ func retryUntilKnown[T any](ctx context.Context, call func() (T, error)) (result
 			return result, lost, nil
 		}
 		outcome := outcomeOf(err)
-		if outcome.maybeStored && lost == nil && !unsent(err) {
+		if outcome.maybeStored && lost == nil && !wasNeverSent(err) {
 			lost = err
 		}
-		if lost == nil || !outcome.temporary || ctx.Err() != nil || time.Since(began) > repeatFor {
+		if lost == nil || !outcome.temporary || ctx.Err() != nil || time.Since(began) > appendRetryTimeout {
 			return result, lost, err
 		}
 	}
 }
 
-// unsent reports whether a request was never sent because the client's options, token file or CAs are wrong.
-func unsent(err error) bool {
+// wasNeverSent reports whether a request was never sent because the client's options, token file or CAs are wrong.
+func wasNeverSent(err error) bool {
 	return errors.As(err, new(*fs.PathError)) || errors.As(err, new(*tls.CertificateVerificationError))
 }
 
@@ -152,7 +152,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if conflict != nil {
 			return api.PublishResult{}, conflict
 		}
-		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, trimmed) {
+		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, isRetentionGap) {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
 		}
 		messages, err := decide(history)

@@ -26,8 +26,8 @@ type causesKey struct{}
 
 // contextCauses holds the message ids to record as the causes of messages published with a context.
 type contextCauses struct {
-	ids      []domain.MessageID
-	received *identity // the client whose handler got the causing message; nil if set by WithCauses
+	ids        []domain.MessageID
+	receivedBy *identity // the client whose handler got the causing message; nil if set by WithCauses
 }
 
 // WithCauses returns a context that sets the given ids as the causes of messages published with it, unless they have
@@ -55,7 +55,7 @@ func WithCausesFrom(ctx context.Context, log domain.LogID, ids ...domain.Message
 // same URL and credentials, and that the broker records causes.
 func (c *Client) Causes(ctx context.Context) []domain.MessageID {
 	causes, _ := ctx.Value(causesKey{}).(contextCauses)
-	if causes.received != nil && (c.options.NoAutoCause || *causes.received != c.identity) {
+	if causes.receivedBy != nil && (c.options.NoAutoCause || *causes.receivedBy != c.identity) {
 		return nil
 	}
 	return slices.Clone(causes.ids)
@@ -71,7 +71,7 @@ func (c *Client) handlerContext(ctx context.Context, id domain.MessageID) contex
 
 // withoutAutoCause removes a handler's automatic cause from ctx, but keeps the ids from WithCauses.
 func withoutAutoCause(ctx context.Context) context.Context {
-	if causes, _ := ctx.Value(causesKey{}).(contextCauses); causes.received != nil {
+	if causes, _ := ctx.Value(causesKey{}).(contextCauses); causes.receivedBy != nil {
 		return WithCauses(ctx)
 	}
 	return ctx

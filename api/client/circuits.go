@@ -22,7 +22,7 @@ type CircuitsFilter struct {
 func (c *Client) Circuits(ctx context.Context, f CircuitsFilter) (api.CircuitPage, error) {
 	query := url.Values{}
 	set(query, "channel", f.Channel)
-	setGiven(query, "routingKey", f.RoutingKey)
+	setIfNotNil(query, "routingKey", f.RoutingKey)
 	set(query, "state", f.State)
 	set(query, "cursor", f.Cursor)
 	setNumber(query, "limit", int64(f.Limit))
@@ -31,15 +31,15 @@ func (c *Client) Circuits(ctx context.Context, f CircuitsFilter) (api.CircuitPag
 
 // OpenCircuit opens the circuit of a routing key.
 func (c *Client) OpenCircuit(ctx context.Context, queue, routingKey string) (api.CircuitResult, error) {
-	return c.turnCircuit(ctx, queue, routingKey, "open", nil)
+	return c.postCircuitAction(ctx, queue, routingKey, "open", nil)
 }
 
 // CloseCircuit closes the circuit of a routing key.
 func (c *Client) CloseCircuit(ctx context.Context, queue, routingKey string, r api.CloseCircuitRequest) (api.CircuitResult, error) {
-	return c.turnCircuit(ctx, queue, routingKey, "close", r)
+	return c.postCircuitAction(ctx, queue, routingKey, "close", r)
 }
 
-func (c *Client) turnCircuit(ctx context.Context, queue, routingKey, verb string, body any) (api.CircuitResult, error) {
+func (c *Client) postCircuitAction(ctx context.Context, queue, routingKey, verb string, body any) (api.CircuitResult, error) {
 	return call[api.CircuitResult](ctx, c, request{
 		method: http.MethodPost, path: []string{"v1", "queues", queue, "circuits", verb},
 		query: url.Values{"routingKey": {routingKey}}, body: body,

@@ -53,15 +53,15 @@ type Options struct {
 
 // Client calls one server. Goroutines may use it concurrently.
 type Client struct {
-	base           *url.URL
-	options        Options
-	http           *http.Client
-	asOf           string
-	log            domain.LogID // the log to which the IDs and offsets of requests belong, if known
-	maxAge         time.Duration
-	onDamage       *func(*api.Problem) // a pointer keeps the struct comparable
-	replies        *sync.Map           // the reply queues that this client has declared
-	acksApartUntil *atomic.Int64       // Unix time until which acks are sent separately from polls, for an older broker
+	base              *url.URL
+	options           Options
+	http              *http.Client
+	asOf              string
+	log               domain.LogID // the log to which the IDs and offsets of requests belong, if known
+	maxAge            time.Duration
+	onDamage          *func(*api.Problem) // a pointer keeps the struct comparable
+	replies           *sync.Map           // the reply queues that this client has declared
+	separateAcksUntil *atomic.Int64       // Unix time until which acks are sent separately from polls, for an older broker
 
 	identity      identity
 	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
@@ -92,7 +92,7 @@ func New(baseURL string, options Options) (*Client, error) {
 		options.HTTP = &http.Client{Transport: transport(options, socket)}
 	}
 	return &Client{
-		base: base, options: options, http: options.HTTP, replies: &sync.Map{}, acksApartUntil: &atomic.Int64{},
+		base: base, options: options, http: options.HTTP, replies: &sync.Map{}, separateAcksUntil: &atomic.Int64{},
 		identity: who, recordsCauses: &atomic.Bool{},
 	}, nil
 }
@@ -286,12 +286,12 @@ func (c *Client) url(r request) string {
 	return u.String()
 }
 
-// maxProblem is the maximum number of bytes read from an error response.
-const maxProblem = 1 << 20
+// maxProblemBytes is the maximum number of bytes read from an error response.
+const maxProblemBytes = 1 << 20
 
 // problem decodes an error response, which may come from a proxy in another format.
 func problem(response *http.Response) error {
-	data, err := io.ReadAll(io.LimitReader(response.Body, maxProblem))
+	data, err := io.ReadAll(io.LimitReader(response.Body, maxProblemBytes))
 	if err != nil {
 		return fmt.Errorf("read error response: %w", err)
 	}
@@ -323,6 +323,6 @@ func retryAfter(header http.Header) time.Duration {
 // drain reads the rest of a response, so that the next call can use the connection. It gives
 // up if the rest is long.
 func drain(response *http.Response) {
-	_, _ = io.CopyN(io.Discard, response.Body, maxProblem)
+	_, _ = io.CopyN(io.Discard, response.Body, maxProblemBytes)
 	_ = response.Body.Close()
 }

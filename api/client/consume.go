@@ -141,7 +141,7 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	defer cancel(nil)
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	workers := k.work(working, stop)
+	workers := k.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {
 		k.lanes.close()
 		_ = supervise.Sleep(working, config.Grace)
@@ -150,7 +150,7 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	defer ended()
 
 	err := c.keepConnected(running, reconnectSpec{
-		request: k.request, failFast: config.FailFast, silence: config.Silence, lost: config.OnLost, logger: config.Logger.With("queue", queue),
+		request: k.request, failFast: config.FailFast, idleTimeout: config.Silence, onDisconnect: config.OnLost, logger: config.Logger.With("queue", queue),
 		session: func(sock *socket) (bool, error) { return k.session(running, sock) },
 	})
 	if err != nil {

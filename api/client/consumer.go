@@ -24,15 +24,15 @@ type consumer struct {
 	// recordsCauses says whether the broker records message causes. It is shared with the Client.
 	recordsCauses *atomic.Bool
 	// changed is signaled when there are new settlements.
-	changed chan struct{}
-	idle    chan struct{} // closed after all handlers have ended
-	stall   *stallDetector
-	// urgent says that a lease has to be extended before the next tick.
-	urgent atomic.Bool
+	changed      chan struct{}
+	handlersDone chan struct{} // closed after all handlers have ended
+	stall        *stallDetector
+	// mustExtendNow says that a lease has to be extended before the next tick.
+	mustExtendNow atomic.Bool
 	// exclusiveMu is read-locked by running handlers, and write-locked for a message that must be handled alone.
 	exclusiveMu sync.RWMutex
-	// reporting serializes the frames that tell the server which messages are in handlers. Lock it before mu.
-	reporting sync.Mutex
+	// reportMu serializes the frames that tell the server which messages are in handlers. Lock it before mu.
+	reportMu sync.Mutex
 
 	mu       sync.Mutex
 	sessions int
@@ -43,30 +43,30 @@ type consumer struct {
 	reports  reports
 	// failedKeys holds the FIFO routing keys that had a failure in the latest delivery. Later frames of that delivery
 	// may bring more messages with these keys.
-	failedKeys map[string]bool
-	delivery   string
-	returning  int // unconfirmed releases of prefetched messages that waited too long for a handler
+	failedKeys      map[string]bool
+	delivery        string
+	pendingReleases int // unconfirmed releases of prefetched messages that waited too long for a handler
 }
 
 // heldMessage is a message that the consumer has taken and not settled.
 type heldMessage struct {
-	delivery api.Delivery
-	session  int
-	lost     bool // the lease is lost, so another consumer may have the message
-	reported bool // the server knows that a handler has the message
-	waiting  bool // no handler has started on it yet
-	returned bool // released because it waited too long for a handler; counted in consumer.returning
-	received time.Time
-	renewed  time.Time
-	// until is the earliest time at which the lease may expire. It is wall-clock time in Unix nanoseconds, because the
+	delivery  api.Delivery
+	session   int
+	leaseLost bool // the lease is lost, so another consumer may have the message
+	reported  bool // the server knows that a handler has the message
+	waiting   bool // no handler has started on it yet
+	returned  bool // released because it waited too long for a handler; counted in consumer.pendingReleases
+	received  time.Time
+	renewed   time.Time
+	// leaseDeadline is the earliest time at which the lease may expire. It is wall-clock time in Unix nanoseconds, because the
 	// monotonic clock stops while a machine is suspended. Once it has passed, a handler starts only after the broker
 	// confirms a lease extension, so a wrong clock costs just that round trip.
-	until  atomic.Int64
-	cancel context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
+	leaseDeadline atomic.Int64
+	cancel        context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
 }
 
 // mayHaveExpired reports whether the lease may be over.
-func (h *heldMessage) mayHaveExpired() bool { return time.Now().UnixNano() >= h.until.Load() }
+func (h *heldMessage) mayHaveExpired() bool { return time.Now().UnixNano() >= h.leaseDeadline.Load() }
 
 // settlement is an ack, nack or release of one or more messages.
 type settlement struct {
@@ -96,17 +96,17 @@ func (s settlement) receipts() []string {
 func newConsumer(queue string, config ConsumeConfig, handle func(context.Context, []api.Delivery) error) *consumer {
 	k := &consumer{
 		queue: queue, config: config, handle: handle, lanes: newKeyedQueue[*heldMessage](),
-		changed: make(chan struct{}, 1), idle: make(chan struct{}), held: map[string]*heldMessage{},
+		changed: make(chan struct{}, 1), handlersDone: make(chan struct{}), held: map[string]*heldMessage{},
 		failedKeys: map[string]bool{},
 	}
-	k.stall = newStall(config.Concurrency, k.changed)
+	k.stall = newStallDetector(config.Concurrency, k.changed)
 	k.lanes.needsOwnBatch = func(h *heldMessage) bool { return h.delivery.Alone }
-	k.lanes.unsure = (*heldMessage).mayHaveExpired
+	k.lanes.mustWait = (*heldMessage).mayHaveExpired
 	return k
 }
 
-// work starts the handlers. It calls stop when a handler returns ErrStop.
-func (k *consumer) work(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
+// startHandlers starts the handlers. It calls stop when a handler returns ErrStop.
+func (k *consumer) startHandlers(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
 	var workers sync.WaitGroup
 	for range k.config.Concurrency {
 		keepRunning(&workers, func() {
@@ -124,7 +124,7 @@ func (k *consumer) work(ctx context.Context, stop context.CancelCauseFunc) *sync
 	}
 	go func() {
 		workers.Wait()
-		close(k.idle)
+		close(k.handlersDone)
 	}()
 	return &workers
 }
@@ -161,11 +161,11 @@ func (k *consumer) call(ctx context.Context, batch []*heldMessage) error {
 	if due {
 		k.report(batch)
 	}
-	err := errExited
+	err := errGoexit
 	defer func() { k.settleBatch(batch, err, ctx.Err() != nil) }()
 	err = recoverPanic(func() error { return k.handle(handled.With(mine, deliveries, identifyDelivery), deliveries) })
 	// The results in a BatchError may be as broken as the error itself.
-	if each := slices.Clone(verdictOf(err).each); len(each) > 0 {
+	if each := slices.Clone(verdictOf(err).perMessage); len(each) > 0 {
 		for i := range each {
 			each[i] = recoverPanic(func() error { return each[i] })
 		}
@@ -181,7 +181,7 @@ func (k *consumer) settleBatch(batch []*heldMessage, err error, ending bool) {
 		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
 			"panic", failure.value, "stack", string(failure.stack))
 	}
-	each := verdictOf(err).each
+	each := verdictOf(err).perMessage
 	for i, h := range batch {
 		result := err
 		if i < len(each) {
@@ -202,7 +202,7 @@ func (k *consumer) stillLeased(batch []*heldMessage, cancel context.CancelCauseF
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, h := range batch {
-		if h.lost {
+		if h.leaseLost {
 			k.forget(h)
 			continue
 		}
@@ -228,7 +228,7 @@ func (k *consumer) settle(h *heldMessage, err error, ending bool) (nacked bool) 
 		k.outbox = append(k.outbox, s)
 		signal(k.changed)
 		return false
-	case h.lost || h.session != k.sessions:
+	case h.leaseLost || h.session != k.sessions:
 		k.forget(h) // the server has already requeued the message
 		return false
 	case ending || v.kind == verdictRelease:
@@ -265,7 +265,7 @@ func (k *consumer) forget(h *heldMessage) {
 	}
 	if h.returned {
 		h.returned = false
-		k.returning--
+		k.pendingReleases--
 	}
 }
 
@@ -283,13 +283,13 @@ func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	}
 	k.log = frame.Log
 	k.sessions++
-	k.fifo = frame.Mode == ordered
+	k.fifo = frame.Mode == modeFIFO
 	clear(k.failedKeys)
 	if frame.Working {
 		k.reports.sock, k.reports.credit, k.reports.finished = sock, reportBurst, nil
 	}
 	for _, h := range k.held {
-		if !h.lost {
+		if !h.leaseLost {
 			h.session, h.renewed, h.reported = k.sessions, time.Time{}, false
 			k.watch()
 		}
@@ -297,9 +297,9 @@ func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	return k.sessions
 }
 
-// end cleans up after a closed connection. The server releases that connection's messages, with one exception: if it
+// endSession cleans up after a closed connection. The server releases that connection's messages, with one exception: if it
 // announced the close, messages that were reported as being handled keep their leases until those expire.
-func (k *consumer) end(announced bool, lease time.Duration) {
+func (k *consumer) endSession(announced bool, lease time.Duration) {
 	waiting := k.lanes.drop(func(*heldMessage) bool { return true })
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -342,7 +342,7 @@ func (k *consumer) keepAfterDisconnect(h *heldMessage, lease time.Duration) {
 
 // cancelLost tells the handler that the lease of its message is lost. The caller holds mu.
 func (k *consumer) cancelLost(h *heldMessage) {
-	h.lost = true
+	h.leaseLost = true
 	if h.cancel != nil {
 		h.cancel(ErrLeaseLost)
 	}
@@ -360,9 +360,9 @@ func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Dur
 		if !h.delivery.LeaseUntil.IsZero() { // a slow network or a suspended process may have used up part of the lease
 			left = min(left, h.delivery.LeaseUntil.Sub(now))
 		}
-		if h.until.Store(now.Add(left).UnixNano()); left < lease/2 {
+		if h.leaseDeadline.Store(now.Add(left).UnixNano()); left < lease/2 {
 			h.renewed = time.Time{}
-			k.urgent.Store(true)
+			k.mustExtendNow.Store(true)
 			signal(k.changed)
 		}
 		k.held[h.delivery.Receipt] = h
@@ -370,7 +370,7 @@ func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Dur
 			k.delivery = deliveryOf(h)
 			clear(k.failedKeys)
 		}
-		if k.failedKeys[h.delivery.RoutingKey] || k.returning > 0 {
+		if k.failedKeys[h.delivery.RoutingKey] || k.pendingReleases > 0 {
 			k.blockKey(h)
 			k.outbox = append(k.outbox, settlement{held: []*heldMessage{h}, release: true})
 			signal(k.changed)
@@ -386,13 +386,13 @@ func deliveryOf(h *heldMessage) string {
 	return delivery
 }
 
-// stale returns the messages whose leases have not been renewed for the given duration, and marks them as renewed now.
-func (k *consumer) stale(session int, age time.Duration) (list []*heldMessage) {
+// takeDueForRenewal returns the messages whose leases have not been renewed for the given duration, and marks them as renewed now.
+func (k *consumer) takeDueForRenewal(session int, age time.Duration) (list []*heldMessage) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
 	for _, h := range k.held {
-		if h.session == session && !h.lost && now.Sub(h.renewed) >= age {
+		if h.session == session && !h.leaseLost && now.Sub(h.renewed) >= age {
 			h.renewed = now
 			list = append(list, h)
 		}
@@ -400,8 +400,8 @@ func (k *consumer) stale(session int, age time.Duration) (list []*heldMessage) {
 	return list
 }
 
-// failed handles receipts that the server did not accept. The caller holds mu.
-func (k *consumer) failed(failed []api.FailedReceipt, settling bool) {
+// handleRejected handles receipts that the server did not accept. The caller holds mu.
+func (k *consumer) handleRejected(failed []api.FailedReceipt, settling bool) {
 	var lost []string
 	for _, f := range failed {
 		h := k.held[f.Receipt]

@@ -7,8 +7,8 @@ import (
 	"leat/api"
 )
 
-// ordered is the mode of queues that keep the order of each routing key.
-const ordered = "fifo"
+// modeFIFO is the mode of queues that keep the order of each routing key.
+const modeFIFO = "fifo"
 
 // session serves one connection until it ends.
 func (k *consumer) session(running context.Context, sock *socket) (began bool, err error) {
@@ -26,19 +26,19 @@ func (k *consumer) session(running context.Context, sock *socket) (began bool, e
 	}
 	k.recordsCauses.Store(frame.Causes)
 	session := k.begin(sock, &frame)
-	defer func() { k.end(sock.serverError != nil, time.Duration(frame.Lease)) }()
+	defer func() { k.endSession(sock.serverError != nil, time.Duration(frame.Lease)) }()
 	if k.config.OnConsuming != nil {
 		k.config.OnConsuming(frame)
 	}
 	c := newSettlementWriter(k, sock, session, time.Duration(frame.Lease))
-	c.flow, c.snooze, c.stacks = frame.Flow, frame.Snooze, frame.Stacks
+	c.supportsFlowControl, c.snooze, c.stacks = frame.Flow, frame.Snooze, frame.Stacks
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
 		c.run(running)
 	}()
 	err = k.listen(sock, c)
-	close(c.gone)
+	close(c.disconnected)
 	<-written
 	c.abandon()
 	return true, err
@@ -67,7 +67,7 @@ func (k *consumer) listen(sock *socket, c *settlementWriter) error {
 			if err != nil {
 				return err
 			}
-			c.settled(frame)
+			c.onSettled(frame)
 		case api.FrameRevoked:
 			frame, err := decode[api.RevokedFrame](data)
 			if err != nil {
@@ -82,7 +82,7 @@ func (k *consumer) listen(sock *socket, c *settlementWriter) error {
 				return err
 			}
 			if frame.Close == 0 && frame.ID != nil {
-				c.refused(*frame.ID, frame.Problem)
+				c.onRefused(*frame.ID, frame.Problem)
 			}
 		default: // ignore heartbeats and unknown frames from newer servers
 		}

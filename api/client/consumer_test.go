@@ -20,7 +20,7 @@ func TestNoHandlerBeginsAfterItsLease(t *testing.T) {
 	})
 	k.accept([]api.Delivery{{Receipt: "2:1"}}, k.sessions, time.Hour)
 	batch := k.lanes.next(1)
-	batch[0].until.Store(time.Now().UnixNano())
+	batch[0].leaseDeadline.Store(time.Now().UnixNano())
 	require.NoError(t, k.call(t.Context(), batch))
 	require.Equal(t, []settlement{{held: batch, release: true}}, k.outbox)
 }

@@ -26,8 +26,8 @@ type DeadLettersFilter struct {
 
 func (f DeadLettersFilter) values() url.Values {
 	v := f.MessagesFilter.values()
-	setGiven(v, "detail", f.Detail)
-	setGiven(v, "errorClass", f.ErrorClass)
+	setIfNotNil(v, "detail", f.Detail)
+	setIfNotNil(v, "errorClass", f.ErrorClass)
 	setTime(v, "diedAfter", f.DiedAfter)
 	setTime(v, "diedBefore", f.DiedBefore)
 	return v

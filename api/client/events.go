@@ -77,7 +77,7 @@ func (f EventsFilter) values() url.Values {
 	set(v, "kind", strings.Join(kinds, ","))
 	setNumber(v, "messageId", int64(f.MessageID))
 	set(v, "actor", f.Actor)
-	setGiven(v, "routingKey", f.RoutingKey)
+	setIfNotNil(v, "routingKey", f.RoutingKey)
 	set(v, "dedupId", f.DedupID)
 	if f.Kept {
 		v.Set("kept", "true")

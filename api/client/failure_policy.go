@@ -27,7 +27,7 @@ var errAssignmentLost = errors.New("the message was withdrawn")
 //
 // If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
-	c = c.inLog(m.Log)
+	c = c.withLogID(m.Log)
 	id := 1 + int64(rand.Int32())
 	result, _, err := retryUntilKnown(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
 	if refusedWith(err, domain.UnknownField) { // an older broker cannot deduplicate failure reports, so send one without retries
@@ -54,9 +54,9 @@ func (c *Client) sendFailure(ctx context.Context, stream, point string, m Messag
 
 // failurePolicy wraps a handler and reports its failures to the replication point.
 type failurePolicy struct {
-	s      *subscription
-	handle batchHandler
-	ending <-chan struct{}
+	subscription *subscription
+	handle       batchHandler
+	ending       <-chan struct{}
 	// revoked holds the partitions or replication points that, according to the server, are no longer assigned to this
 	// reader. Their buffered messages are dropped, so that they do not overtake an earlier message whose handler
 	// failed.
@@ -71,13 +71,13 @@ type assignment struct {
 
 // batch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
 func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
-	withdrawn := p.s.withdrawal()
+	withdrawn := p.subscription.obsoleteSignal()
 	defer delete(p.revoked, assignment{}) // older servers do not identify assignments, so a revocation lasts one batch
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
 	if len(batch) > 1 {
-		if err := recoverPanic(func() error { return p.handle(ctx, batch) }); err == nil || stops(err) {
+		if err := recoverPanic(func() error { return p.handle(ctx, batch) }); err == nil || isCleanStop(err) {
 			return err
 		}
 	}
@@ -88,7 +88,7 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 		}
 		switch err := p.retryMessage(ctx, m, withdrawn); {
 		case errors.Is(err, errAssignmentLost):
-		case stops(err):
+		case isCleanStop(err):
 			stop = err // the whole batch counts as handled, so finish it before stopping
 		case err != nil:
 			return err
@@ -109,7 +109,7 @@ func (p failurePolicy) retryMessage(ctx context.Context, m Message, withdrawn <-
 		default:
 		}
 		failure := recoverPanic(func() error { return p.handle(ctx, []Message{m}) })
-		if failure == nil || stops(failure) || ctx.Err() != nil {
+		if failure == nil || isCleanStop(failure) || ctx.Err() != nil {
 			return failure
 		}
 		select {
@@ -117,7 +117,7 @@ func (p failurePolicy) retryMessage(ctx context.Context, m Message, withdrawn <-
 			return failure
 		default:
 		}
-		result, err := p.s.client.ReportFailure(ctx, p.s.stream, p.s.config.Point, m, reasonOf(failure))
+		result, err := p.subscription.client.ReportFailure(ctx, p.subscription.stream, p.subscription.config.Point, m, reasonOf(failure))
 		switch {
 		case result.Outcome == "parked":
 			return nil

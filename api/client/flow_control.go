@@ -20,9 +20,9 @@ type stallDetector struct {
 	overdue  atomic.Bool // all handlers were busy until the stall timer fired, and none has returned since
 }
 
-func newStall(handlers int, changed chan struct{}) *stallDetector {
+func newStallDetector(handlers int, changed chan struct{}) *stallDetector {
 	s := &stallDetector{handlers: int32(handlers), changed: changed}
-	s.timer = time.AfterFunc(longTime, func() {
+	s.timer = time.AfterFunc(idleTimerDuration, func() {
 		s.overdue.Store(true)
 		signal(changed)
 	})
@@ -49,8 +49,8 @@ func (s *stallDetector) stalled() bool { return s.overdue.Load() && s.busy.Load(
 // flowFrame returns the frame that pauses or resumes deliveries, or nil if the server is up to date. The caller holds
 // mu.
 func (c *settlementWriter) flowFrame() any {
-	paused := c.k.stall.stalled() || c.k.returning > 0
-	if !c.flow || c.paused != nil && *c.paused == paused {
+	paused := c.consumer.stall.stalled() || c.consumer.pendingReleases > 0
+	if !c.supportsFlowControl || c.paused != nil && *c.paused == paused {
 		return nil
 	}
 	c.paused = new(paused)
@@ -67,7 +67,7 @@ func (k *consumer) returnWaiting(timeout time.Duration) {
 		overdue bool
 	)
 	for _, h := range k.held {
-		if h.waiting && !h.lost {
+		if h.waiting && !h.leaseLost {
 			waiting, overdue = append(waiting, h), overdue || time.Since(h.received) >= timeout
 		}
 	}
@@ -75,10 +75,10 @@ func (k *consumer) returnWaiting(timeout time.Duration) {
 		return
 	}
 	for _, h := range waiting {
-		h.waiting, h.lost, h.returned = false, true, true // setting lost also stops a worker that is about to handle the message
+		h.waiting, h.leaseLost, h.returned = false, true, true // setting lost also stops a worker that is about to handle the message
 		k.blockKey(h)
 	}
-	k.returning += len(waiting)
+	k.pendingReleases += len(waiting)
 	k.lanes.drop(func(h *heldMessage) bool { return h.returned })
 	k.outbox = append(k.outbox, settlement{held: waiting, release: true})
 }
@@ -89,7 +89,7 @@ func (k *consumer) revoke(receipts []string) {
 	type lane struct{ delivery, key string }
 	broken := map[lane]bool{}
 	for _, receipt := range receipts {
-		if h := k.held[receipt]; h != nil && !h.lost {
+		if h := k.held[receipt]; h != nil && !h.leaseLost {
 			k.cancelLost(h)
 			k.blockKey(h)
 			broken[lane{deliveryOf(h), h.delivery.RoutingKey}] = k.fifo
@@ -98,8 +98,8 @@ func (k *consumer) revoke(receipts []string) {
 	if len(broken) == 0 {
 		return
 	}
-	for _, h := range k.lanes.drop(func(h *heldMessage) bool { return h.lost || broken[lane{deliveryOf(h), h.delivery.RoutingKey}] }) {
-		if h.waiting = false; h.lost {
+	for _, h := range k.lanes.drop(func(h *heldMessage) bool { return h.leaseLost || broken[lane{deliveryOf(h), h.delivery.RoutingKey}] }) {
+		if h.waiting = false; h.leaseLost {
 			k.forget(h)
 		} else {
 			k.outbox = append(k.outbox, settlement{held: []*heldMessage{h}, release: true})

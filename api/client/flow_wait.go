@@ -12,8 +12,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// flowPoll is the long-poll timeout of WaitForFlow, chosen to stay below the timeouts of proxies.
-const flowPoll = 20 * time.Second
+// flowPollTimeout is the long-poll timeout of WaitForFlow, chosen to stay below the timeouts of proxies.
+const flowPollTimeout = 20 * time.Second
 
 // FlowError says that a flow (a message and all that it has caused) has failed, or did not finish in time. Only the
 // latter matches context.DeadlineExceeded.
@@ -42,7 +42,7 @@ func (e *FlowError) Is(target error) bool {
 func (c *Client) WaitForFlow(ctx context.Context, id domain.MessageID, timeout time.Duration) (flow api.Flow, err error) {
 	deadline := time.Now().Add(cmp.Or(timeout, 30*time.Second))
 	for {
-		wait := min(max(time.Until(deadline), time.Millisecond), flowPoll).Round(time.Millisecond)
+		wait := min(max(time.Until(deadline), time.Millisecond), flowPollTimeout).Round(time.Millisecond)
 		query := url.Values{"scope": {"descendants"}, "limit": {"1000"}, "wait": {wait.String()}}
 		flow, err = call[api.Flow](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String(), "flow"}, query: query})
 		if err != nil {

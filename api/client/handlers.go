@@ -16,8 +16,8 @@ type panicError struct {
 
 func (e *panicError) Error() string { return fmt.Sprintf("panic: %v", e.value) }
 
-// errExited is the result of a handler that did not return.
-var errExited = errors.New("the handler called runtime.Goexit")
+// errGoexit is the result of a handler that did not return.
+var errGoexit = errors.New("the handler called runtime.Goexit")
 
 // recoverPanic converts a panic to an error, including a panic in the returned error's own methods, as with a nil pointer.
 func recoverPanic(do func() error) (err error) {
@@ -27,7 +27,7 @@ func recoverPanic(do func() error) (err error) {
 		}
 	}()
 	if err = do(); err != nil {
-		_, _, _ = verdictOf(err), err.Error(), errors.Is(err, errExited)
+		_, _, _ = verdictOf(err), err.Error(), errors.Is(err, errGoexit)
 	}
 	return err
 }

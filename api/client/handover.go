@@ -37,17 +37,17 @@ func (s *subscription) assign(leases []domain.Lease) {
 		s.handovers[by] = next
 		signal(s.changed)
 	}
-	maps.DeleteFunc(s.done, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
+	maps.DeleteFunc(s.handledBelow, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
 }
 
 // dispatchedEnd returns the offset after the last message passed to a handler under a lease. The caller holds mu.
 func (s *subscription) dispatchedEnd(by domain.Lease) domain.Offset {
 	for _, e := range slices.Backward(s.entries) {
-		if !e.mark && e.message.Lease == by {
+		if !e.progressOnly && e.message.Lease == by {
 			return e.next
 		}
 	}
-	return s.done[by]
+	return s.handledBelow[by]
 }
 
 // appendHandovers adds a handover frame for each revoked partition that has no running handler. The frame tells the

@@ -120,7 +120,7 @@ func (c *Client) loadFromOlderBroker(ctx context.Context, stream, key string, sn
 		if err != nil {
 			return KeyHistory{}, err
 		}
-		if page.Version >= last && !slices.ContainsFunc(page.Gaps, func(g api.KeyGap) bool { return !trimmed(g) }) {
+		if page.Version >= last && !slices.ContainsFunc(page.Gaps, func(g api.KeyGap) bool { return !isRetentionGap(g) }) {
 			page.Messages = slices.DeleteFunc(page.Messages, func(m api.StreamMessage) bool { return m.Version == last })
 			page.Gaps = slices.DeleteFunc(page.Gaps, func(g api.KeyGap) bool { return g.To == last })
 			for i := range page.Gaps {
@@ -133,4 +133,4 @@ func (c *Client) loadFromOlderBroker(ctx context.Context, stream, key string, sn
 	return KeyHistory{KeyPage: page}, err
 }
 
-func trimmed(g api.KeyGap) bool { return g.Cause == domain.GapRetention }
+func isRetentionGap(g api.KeyGap) bool { return g.Cause == domain.GapRetention }

@@ -14,9 +14,9 @@ type keyedQueue[T any] struct {
 	waitingByKey  map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
 	closed        bool
 	needsOwnBatch func(T) bool // reports whether an item needs a batch of its own; may be nil
-	// unsure, if not nil, reports whether an item must not be given to a worker yet, for example because its lease may
+	// mustWait, if not nil, reports whether an item must not be given to a worker yet, for example because its lease may
 	// have expired. Such an item also blocks those behind it. Call wake once it may proceed.
-	unsure func(T) bool
+	mustWait func(T) bool
 }
 
 type lane[T any] struct {
@@ -75,8 +75,8 @@ func (l *keyedQueue[T]) next(most int) (items []T) {
 					n = i
 				}
 			}
-			if l.unsure != nil {
-				if i := slices.IndexFunc(behind[:n], l.unsure); i >= 0 {
+			if l.mustWait != nil {
+				if i := slices.IndexFunc(behind[:n], l.mustWait); i >= 0 {
 					n = i
 				}
 			}
@@ -89,7 +89,7 @@ func (l *keyedQueue[T]) next(most int) (items []T) {
 
 // available reports whether a worker may take the first item. The caller holds mu.
 func (l *keyedQueue[T]) available() bool {
-	return len(l.ready) > 0 && (l.unsure == nil || !l.unsure(l.ready[0].item))
+	return len(l.ready) > 0 && (l.mustWait == nil || !l.mustWait(l.ready[0].item))
 }
 
 // wake makes the workers look at the items again.

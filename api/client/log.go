@@ -89,8 +89,8 @@ func (c *Client) LogSegments(ctx context.Context, from, to domain.Position) (api
 	return call[api.LogSegments](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "segments"}, query: query})
 }
 
-// inLog returns a client whose requests say that their IDs and offsets belong to a log.
-func (c *Client) inLog(log domain.LogID) *Client {
+// withLogID returns a client whose requests say that their IDs and offsets belong to a log.
+func (c *Client) withLogID(log domain.LogID) *Client {
 	other := *c
 	other.log = log
 	return &other

@@ -15,7 +15,7 @@ type offsetChecker struct {
 	next   map[domain.Lease]domain.Offset
 }
 
-func newOrder(sparse, group bool, next domain.Offset) offsetChecker {
+func newOffsetChecker(sparse, group bool, next domain.Offset) offsetChecker {
 	o := offsetChecker{sparse: sparse || group, group: group, next: map[domain.Lease]domain.Offset{}}
 	if !group {
 		o.next[domain.Lease{}] = next
@@ -31,9 +31,9 @@ func (o *offsetChecker) check(m *api.StreamMessage) error {
 	return nil
 }
 
-// end checks the next offset that a frame announces. Without a routing key filter, it must directly follow the last
+// checkNextOffset checks the next offset that a frame announces. Without a routing key filter, it must directly follow the last
 // message.
-func (o *offsetChecker) end(next domain.Offset) error {
+func (o *offsetChecker) checkNextOffset(next domain.Offset) error {
 	if o.group {
 		return nil // the offset may go back when the member is assigned another partition
 	}

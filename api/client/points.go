@@ -33,7 +33,7 @@ func (c *Client) CommitPoint(ctx context.Context, stream, point string, commit a
 // subscriptions that turn off automatic commits with NoCommit. It does nothing if the message is already committed, or
 // was delivered before a reset of the replication point. The error is point_taken if another reader has taken over.
 func (c *Client) Commit(ctx context.Context, stream, point string, m Message) error {
-	_, err := c.inLog(m.Log).CommitPoint(ctx, stream, point, m.PointCommit())
+	_, err := c.withLogID(m.Log).CommitPoint(ctx, stream, point, m.PointCommit())
 	if refusedWith(err, domain.CommitBehind) || refusedWith(err, domain.PointMoved) {
 		return nil
 	}

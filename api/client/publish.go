@@ -67,7 +67,7 @@ func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, 
 	r := request{headers: headers}
 	if batch.Lines != nil {
 		r.raw, r.contentType = c.linesWithCauses(ctx, batch.Lines), "application/x-ndjson"
-		c = c.inLog(handled.LogOf(ctx, c.Causes(ctx)))
+		c = c.withLogID(handled.LogOf(ctx, c.Causes(ctx)))
 	} else {
 		r.body = api.PublishRequest{Messages: c.withCauses(ctx, batch.Messages)}
 	}
@@ -96,7 +96,7 @@ func (c *Client) publishWithRetries(ctx context.Context, r request, channel stri
 		if !refused || !isThrottled(problem) || !bounded || time.Until(deadline) <= problem.RetryAfter {
 			return result, err
 		}
-		supervise.Sleep(ctx, max(problem.RetryAfter, firstWait))
+		supervise.Sleep(ctx, max(problem.RetryAfter, minBackoff))
 	}
 }
 

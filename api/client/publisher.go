@@ -81,7 +81,7 @@ type Publisher struct {
 	channel      string
 	config       PublisherConfig
 	pendingLimit *semaphore.Weighted                                         // enforces PendingBytes
-	launch       func()                                                      // starts a goroutine that sends batches
+	startSender  func()                                                      // starts a goroutine that sends batches
 	stop         context.CancelFunc                                          // cancels all requests
 	joinContext  func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also cancelled when the publisher stops
 	requests     sync.WaitGroup
@@ -98,10 +98,10 @@ type Publisher struct {
 
 // publication is a message that has no result yet.
 type publication struct {
-	message api.Message
-	weight  int64     // bytes counted against PendingBytes
-	until   time.Time // retry deadline
-	ordered bool      // must not be in flight concurrently with another request for its key
+	message       api.Message
+	weight        int64     // bytes counted against PendingBytes
+	retryDeadline time.Time // retry deadline
+	ordered       bool      // must not be in flight concurrently with another request for its key
 
 	// The publisher's mu protects these fields until done is closed.
 	state       publicationState
@@ -127,7 +127,7 @@ func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher 
 	p.inFlight, p.paused = map[string]*inFlightBatch{}, map[string]bool{}
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
-	p.launch = func() { p.requests.Go(func() { p.sendBatches(ctx) }) }
+	p.startSender = func() { p.requests.Go(func() { p.sendBatches(ctx) }) }
 	p.joinContext = func(of context.Context) (context.Context, context.CancelFunc) {
 		of, cancel := context.WithCancel(of)
 		unhook := context.AfterFunc(ctx, cancel)
@@ -169,7 +169,7 @@ func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*p
 		return nil, err
 	}
 	handled.Cause(ctx, &m, p.client.Causes(ctx))
-	mine := &publication{message: m, ordered: ordered, done: make(chan struct{}), until: time.Now().Add(p.config.RetryFor)}
+	mine := &publication{message: m, ordered: ordered, done: make(chan struct{}), retryDeadline: time.Now().Add(p.config.RetryFor)}
 	mine.weight = min(int64(sizeOf(&m)+publicationOverhead), int64(p.config.PendingBytes))
 	if err := p.pendingLimit.Acquire(ctx, mine.weight); err != nil {
 		return nil, fmt.Errorf("publish: nothing was sent: %w", err)
@@ -227,7 +227,7 @@ func (p *Publisher) enqueue(mine *publication) error {
 	free := !p.paused[mine.message.RoutingKey] && (!mine.ordered || p.inFlight[mine.message.RoutingKey] == nil)
 	if free && (p.running == 0 || (full && p.running < p.config.Flights)) {
 		p.running++
-		p.launch()
+		p.startSender()
 	}
 	return nil
 }
@@ -263,8 +263,8 @@ func (m *publication) ended() bool {
 	}
 }
 
-// end gives the result to the caller. The caller holds the publisher's mu.
-func (p *Publisher) end(m *publication, result api.Published, err error) {
+// complete gives the result to the caller. The caller holds the publisher's mu.
+func (p *Publisher) complete(m *publication, result api.Published, err error) {
 	p.pendingLimit.Release(m.weight)
 	if m.paused {
 		p.pause = 0

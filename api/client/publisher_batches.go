@@ -24,7 +24,7 @@ func (p *Publisher) deliver(ctx context.Context, f *inFlightBatch, batch []*publ
 		if err == nil {
 			return
 		}
-		if batch = p.failed(batch, err); len(batch) == 0 {
+		if batch = p.failNonRetryable(batch, err); len(batch) == 0 {
 			return
 		}
 		if concernsKey(err) {
@@ -49,10 +49,10 @@ func (p *Publisher) begin(ctx context.Context, f *inFlightBatch, batch []*public
 		switch {
 		case m.state == withdrawn: // its caller has given up, and its memory is already released
 		case ctx.Err() != nil && m.maybeStored:
-			p.end(m, api.Published{}, &UnansweredError{ErrClosed})
+			p.complete(m, api.Published{}, &UnansweredError{ErrClosed})
 		case ctx.Err() != nil:
-			p.end(m, api.Published{}, ErrClosed)
-		case f.blocked[m.message.RoutingKey]:
+			p.complete(m, api.Published{}, ErrClosed)
+		case f.blockedKeys[m.message.RoutingKey]:
 			f.postponed = append(f.postponed, m)
 		default:
 			m.state = sent
@@ -82,7 +82,7 @@ func (p *Publisher) send(ctx context.Context, f *inFlightBatch, batch []*publica
 	case err == nil:
 		p.respond(f, batch, result.Messages)
 		return nil
-	case len(batch) == 1 || !separable(err):
+	case len(batch) == 1 || !mayConcernOneMessage(err):
 		return err
 	case !partial:
 		return p.send(ctx, f, batch, true)
@@ -115,9 +115,9 @@ func (p *Publisher) sendHalves(ctx context.Context, f *inFlightBatch, batch []*p
 	p.deliver(ctx, f, batch[len(batch)/2:], true)
 }
 
-// separable reports whether one message may be the reason for the refusal of a whole
+// mayConcernOneMessage reports whether one message may be the reason for the refusal of a whole
 // request.
-func separable(err error) bool {
+func mayConcernOneMessage(err error) bool {
 	problem, ok := errors.AsType[*api.Problem](err)
 	if !ok {
 		return false
@@ -138,13 +138,13 @@ func (p *Publisher) respond(f *inFlightBatch, batch []*publication, results []ap
 	p.mu.Lock()
 	for i, m := range batch {
 		if results[i].Error == nil {
-			p.end(m, results[i], nil)
+			p.complete(m, results[i], nil)
 		}
 	}
 	p.mu.Unlock()
 	for i := range batch {
 		if e := results[i].Error; e != nil {
-			f.postpone(p.failed(batch[i:i+1], itemError(e)))
+			f.postpone(p.failNonRetryable(batch[i:i+1], itemError(e)))
 		}
 	}
 }
@@ -156,8 +156,8 @@ func itemError(item *api.ProblemItem) error {
 	return problem
 }
 
-// failed fails the messages that must not be retried, and returns the others.
-func (p *Publisher) failed(batch []*publication, err error) (again []*publication) {
+// failNonRetryable fails the messages that must not be retried, and returns the others.
+func (p *Publisher) failNonRetryable(batch []*publication, err error) (again []*publication) {
 	f := outcomeOf(err)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -166,13 +166,13 @@ func (p *Publisher) failed(batch []*publication, err error) (again []*publicatio
 		switch {
 		case m.state == withdrawn:
 			p.pendingLimit.Release(m.weight)
-		case f.temporary && (!f.maybeStored || m.message.DedupID != "") && time.Now().Before(m.until):
+		case f.temporary && (!f.maybeStored || m.message.DedupID != "") && time.Now().Before(m.retryDeadline):
 			m.state = waiting
 			again = append(again, m)
 		case m.maybeStored:
-			p.end(m, api.Published{}, &UnansweredError{err})
+			p.complete(m, api.Published{}, &UnansweredError{err})
 		default:
-			p.end(m, api.Published{}, err)
+			p.complete(m, api.Published{}, err)
 		}
 	}
 	return again

@@ -11,33 +11,33 @@ import (
 // inFlightBatch is an in-flight batch. To preserve order, no other batch may contain the routing keys of its ordered messages
 // until it completes.
 type inFlightBatch struct {
-	batch     []*publication
-	postponed []*publication  // requeued when the batch completes
-	blocked   map[string]bool // routing keys of the messages set aside for a retry
+	batch       []*publication
+	postponed   []*publication  // requeued when the batch completes
+	blockedKeys map[string]bool // routing keys of the messages set aside for a retry
 }
 
 // postpone sets messages aside for a retry after a backoff, during which other keys proceed.
 func (f *inFlightBatch) postpone(batch []*publication) {
 	for _, m := range batch {
-		if f.blocked == nil {
-			f.blocked = map[string]bool{}
+		if f.blockedKeys == nil {
+			f.blockedKeys = map[string]bool{}
 		}
-		f.blocked[m.message.RoutingKey] = true
+		f.blockedKeys[m.message.RoutingKey] = true
 		f.postponed = append(f.postponed, m)
 	}
 }
 
 // sendBatches sends batches until the queue has nothing to send.
 func (p *Publisher) sendBatches(ctx context.Context) {
-	for f := p.take(); f != nil; f = p.take() {
+	for f := p.takeBatch(); f != nil; f = p.takeBatch() {
 		p.deliver(ctx, f, f.batch, false)
 		p.completeBatch(ctx, f)
 	}
 }
 
-// take removes the next batch from the queue, skipping routing keys that are backing off or in another in-flight batch.
+// takeBatch removes the next batch from the queue, skipping routing keys that are backing off or in another in-flight batch.
 // If there is no batch, the sending goroutine ends.
-func (p *Publisher) take() *inFlightBatch {
+func (p *Publisher) takeBatch() *inFlightBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f := &inFlightBatch{}
@@ -86,7 +86,7 @@ func (p *Publisher) completeBatch(ctx context.Context, f *inFlightBatch) {
 		return
 	}
 	if len(p.paused) == 0 {
-		p.pause = supervise.Backoff{Min: firstWait, Max: domain.RetryFull}.Next(p.pause)
+		p.pause = supervise.Backoff{Min: minBackoff, Max: domain.RetryFull}.Next(p.pause)
 		pause := supervise.Jitter(p.pause)
 		p.requests.Go(func() {
 			supervise.Sleep(ctx, pause)
@@ -107,6 +107,6 @@ func (p *Publisher) resume() {
 	clear(p.paused)
 	if p.running == 0 {
 		p.running++
-		p.launch()
+		p.startSender()
 	}
 }

@@ -42,15 +42,15 @@ func (c *Client) Snooze(ctx context.Context, queue string, delay time.Duration, 
 
 // ReleaseConsumer releases all messages of a consumer, so that other consumers get them.
 func (c *Client) ReleaseConsumer(ctx context.Context, queue string, r api.RelieveRequest) (api.RelieveResult, error) {
-	return c.relieve(ctx, queue, "release", r)
+	return c.postConsumerAction(ctx, queue, "release", r)
 }
 
 // DisconnectConsumer ends the connections of a consumer at all brokers, and releases its messages.
 func (c *Client) DisconnectConsumer(ctx context.Context, queue string, r api.RelieveRequest) (api.RelieveResult, error) {
-	return c.relieve(ctx, queue, "disconnect", r)
+	return c.postConsumerAction(ctx, queue, "disconnect", r)
 }
 
-func (c *Client) relieve(ctx context.Context, queue, verb string, r api.RelieveRequest) (api.RelieveResult, error) {
+func (c *Client) postConsumerAction(ctx context.Context, queue, verb string, r api.RelieveRequest) (api.RelieveResult, error) {
 	return call[api.RelieveResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "queues", queue, "consumers", verb}, body: r})
 }
 
@@ -91,7 +91,7 @@ func (c *Client) Replace(ctx context.Context, queue string, message api.Message)
 		Publish: []api.TransactionPublish{{Channel: queue, PublishRequest: api.PublishRequest{Messages: []api.Message{message}}}},
 	}
 	result, lost, err := retryUntilKnown(ctx, func() (api.TransactionResult, error) {
-		ctx, cancel := context.WithTimeout(ctx, appendSilence)
+		ctx, cancel := context.WithTimeout(ctx, appendAttemptTimeout)
 		defer cancel()
 		return c.Transact(ctx, t)
 	})
@@ -128,7 +128,7 @@ func (f MessagesFilter) values() url.Values {
 	v := url.Values{}
 	set(v, "state", f.State)
 	set(v, "reason", f.Reason)
-	setGiven(v, "routingKey", f.RoutingKey)
+	setIfNotNil(v, "routingKey", f.RoutingKey)
 	set(v, "cursor", f.Cursor)
 	setNumber(v, "limit", int64(f.Limit))
 	if f.NoPayload {
@@ -151,8 +151,8 @@ func set(v url.Values, name, value string) {
 	}
 }
 
-// setGiven sets a query parameter, unless the value is nil.
-func setGiven(v url.Values, name string, value *string) {
+// setIfNotNil sets a query parameter, unless the value is nil.
+func setIfNotNil(v url.Values, name string, value *string) {
 	if value != nil {
 		v.Set(name, *value)
 	}
@@ -176,12 +176,12 @@ func (c *Client) Poll(ctx context.Context, queue string, r api.PollRequest) ([]a
 // If the poll fails after the acks, the result has Acked in spite of the error. After any other error, send the
 // receipts again.
 func (c *Client) AckAndPoll(ctx context.Context, queue string, r api.PollRequest) (api.PollResult, error) {
-	if len(r.Ack) > 0 && time.Now().Unix() < c.acksApartUntil.Load() {
+	if len(r.Ack) > 0 && time.Now().Unix() < c.separateAcksUntil.Load() {
 		return c.ackThenPoll(ctx, queue, r)
 	}
 	result, err := call[api.PollResult](ctx, c, post(queue, "poll", r))
 	if len(r.Ack) > 0 && refusedWith(err, domain.UnknownField) {
-		c.acksApartUntil.Store(time.Now().Add(time.Minute).Unix()) // send acks separately for a minute only, since the broker may be upgraded
+		c.separateAcksUntil.Store(time.Now().Add(time.Minute).Unix()) // send acks separately for a minute only, since the broker may be upgraded
 		return c.ackThenPoll(ctx, queue, r)
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {

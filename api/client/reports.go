@@ -45,16 +45,16 @@ func (k *consumer) reportDue(batch []*heldMessage) bool {
 		return false
 	}
 	k.watch()
-	return k.reports.credit > 0 || len(k.reports.finished) > 0 || slices.ContainsFunc(batch, suspect)
+	return k.reports.credit > 0 || len(k.reports.finished) > 0 || slices.ContainsFunc(batch, isPoisonSuspect)
 }
 
-func suspect(h *heldMessage) bool { return h.delivery.Suspect || h.delivery.Attempt > 1 }
+func isPoisonSuspect(h *heldMessage) bool { return h.delivery.Suspect || h.delivery.Attempt > 1 }
 
 // report tells the server that a handler is about to start on the batch. If the rate limit is exhausted, it only
 // reports the messages whose handlers have finished.
 func (k *consumer) report(batch []*heldMessage) {
 	k.sendReport(func() []*heldMessage {
-		if k.reports.credit == 0 && !slices.ContainsFunc(batch, suspect) {
+		if k.reports.credit == 0 && !slices.ContainsFunc(batch, isPoisonSuspect) {
 			return nil
 		}
 		k.reports.credit = max(k.reports.credit-1, 0)
@@ -79,13 +79,13 @@ func (k *consumer) watch() {
 // sendReport sends a WorkingFrame, which tells the server which messages handlers have started and finished. The
 // candidates callback lists the messages that may have started, and is called with mu held.
 func (k *consumer) sendReport(candidates func() []*heldMessage) {
-	k.reporting.Lock()
-	defer k.reporting.Unlock()
+	k.reportMu.Lock()
+	defer k.reportMu.Unlock()
 	k.mu.Lock()
 	sock, frame := k.reports.sock, api.WorkingFrame{Type: api.FrameWorking, Finished: k.reports.finished}
 	k.reports.finished = nil
 	for _, h := range candidates() {
-		if sock != nil && h.cancel != nil && !h.reported && !h.lost {
+		if sock != nil && h.cancel != nil && !h.reported && !h.leaseLost {
 			h.reported = true
 			frame.Started = append(frame.Started, h.delivery.Receipt)
 		}

@@ -19,8 +19,8 @@ const (
 	// replyTTL removes replies for which nobody waits any more.
 	replyTTL = 10 * time.Minute
 	// replyLease is how soon a reply is redelivered if the response to its poll was lost.
-	replyLease = 2 * time.Second
-	replyPoll  = 20 * time.Second
+	replyLease       = 2 * time.Second
+	replyPollTimeout = 20 * time.Second
 )
 
 // RequestConfig configures a request. The zero value is valid.
@@ -77,7 +77,7 @@ func (c *Client) declareReplies(ctx context.Context, queue string) error {
 }
 
 func (c *Client) awaitReply(ctx context.Context, queue, id string) (api.Delivery, error) {
-	poll := api.PollRequest{Max: 1, Wait: api.Duration(replyPoll), Lease: api.Duration(replyLease), RoutingKeys: []string{id}}
+	poll := api.PollRequest{Max: 1, Wait: api.Duration(replyPollTimeout), Lease: api.Duration(replyLease), RoutingKeys: []string{id}}
 	var replies []api.Delivery
 	for len(replies) == 0 {
 		err := retryTemporary(ctx, func() (err error) {

@@ -14,25 +14,25 @@ const (
 	maxReceipts = 500
 	// maxUnconfirmed is the maximum number of settlements that await a response.
 	maxUnconfirmed = 8
-	// settleAgain is the delay before retrying a settlement that failed on the server.
-	settleAgain = 250 * time.Millisecond
+	// settleRetryDelay is the delay before retrying a settlement that failed on the server.
+	settleRetryDelay = 250 * time.Millisecond
 )
 
 // settlementWriter writes to one connection of a consumer: it settles the messages that handlers have
 // finished, and extends the leases of the others. New acks gather while earlier ones wait
 // for a response.
 type settlementWriter struct {
-	k       *consumer
-	sock    *socket
-	session int
-	lease   time.Duration
-	flow    bool          // the server accepts FlowFrames, which pause and resume deliveries
-	snooze  bool          // the server accepts a delay in a release
-	stacks  bool          // the server accepts a stack trace in a nack
-	gone    chan struct{} // closed when the connection has ended
+	consumer            *consumer
+	sock                *socket
+	session             int
+	lease               time.Duration
+	supportsFlowControl bool          // the server accepts FlowFrames, which pause and resume deliveries
+	snooze              bool          // the server accepts a delay in a release
+	stacks              bool          // the server accepts a stack trace in a nack
+	disconnected        chan struct{} // closed when the connection has ended
 
 	// The consumer's mu protects these fields.
-	last        int64                // id of the last frame
+	lastFrameID int64                // id of the last frame
 	unconfirmed map[int64]settlement // waiting for a response, by frame id
 	extensions  map[int64]extension  // waiting for a response, by frame id
 	notBefore   time.Time            // earliest retry of a rejected settlement
@@ -47,8 +47,8 @@ type extension struct {
 
 func newSettlementWriter(k *consumer, sock *socket, session int, lease time.Duration) *settlementWriter {
 	return &settlementWriter{
-		k: k, sock: sock, session: session, lease: positiveOr(lease, 30*time.Second),
-		gone: make(chan struct{}), unconfirmed: map[int64]settlement{}, extensions: map[int64]extension{},
+		consumer: k, sock: sock, session: session, lease: positiveOr(lease, 30*time.Second),
+		disconnected: make(chan struct{}), unconfirmed: map[int64]settlement{}, extensions: map[int64]extension{},
 	}
 }
 
@@ -57,7 +57,7 @@ func newSettlementWriter(k *consumer, sock *socket, session int, lease time.Dura
 func (c *settlementWriter) run(running context.Context) {
 	renew := time.NewTicker(max(c.lease/6, time.Millisecond))
 	defer renew.Stop()
-	again := time.NewTimer(longTime)
+	again := time.NewTimer(idleTimerDuration)
 	defer again.Stop()
 	var (
 		ending   = running.Done()
@@ -67,12 +67,12 @@ func (c *settlementWriter) run(running context.Context) {
 	)
 	// An empty WorkingFrame tells the server to start the processing timeout only when a handler starts. Then extend
 	// the leases of messages carried over from the previous connection.
-	if c.flow && c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extend() {
+	if c.supportsFlowControl && c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extend() {
 		c.sock.drop()
 		return
 	}
 	for {
-		if c.k.urgent.Swap(false) && !c.extend() || !c.write() {
+		if c.consumer.mustExtendNow.Swap(false) && !c.extend() || !c.write() {
 			c.sock.drop() // the reading goroutine reports the error
 			return
 		}
@@ -82,20 +82,20 @@ func (c *settlementWriter) run(running context.Context) {
 		}
 		again.Reset(c.wait())
 		select {
-		case <-c.gone:
+		case <-c.disconnected:
 			return
-		case <-c.k.changed:
+		case <-c.consumer.changed:
 		case <-again.C:
 		case <-renew.C:
-			if c.flow {
-				c.k.returnWaiting(c.lease)
+			if c.supportsFlowControl {
+				c.consumer.returnWaiting(c.lease)
 			}
 			if !c.extend() {
 				c.sock.drop()
 				return
 			}
 		case <-ending:
-			ending, idle = nil, c.k.idle
+			ending, idle = nil, c.consumer.handlersDone
 		case <-idle:
 			idle, last, deadline = nil, true, time.After(settleTimeout)
 		case <-deadline:
@@ -120,46 +120,46 @@ func (c *settlementWriter) write() bool {
 
 // next returns the next frame. One frame has all waiting acks.
 func (c *settlementWriter) next() any {
-	c.k.mu.Lock()
-	defer c.k.mu.Unlock()
+	c.consumer.mu.Lock()
+	defer c.consumer.mu.Unlock()
 	if frame := c.flowFrame(); frame != nil {
 		return frame
 	}
-	if len(c.unconfirmed) >= maxUnconfirmed || len(c.k.outbox) == 0 || time.Now().Before(c.notBefore) {
+	if len(c.unconfirmed) >= maxUnconfirmed || len(c.consumer.outbox) == 0 || time.Now().Before(c.notBefore) {
 		return nil
 	}
 	s := c.gather()
 	if s.delay > 0 && !c.snooze {
 		s = s.asRetry()
 	}
-	c.last++
-	c.unconfirmed[c.last] = s
+	c.lastFrameID++
+	c.unconfirmed[c.lastFrameID] = s
 	switch {
 	case s.nack != nil:
 		frame := *s.nack
-		frame.ID, frame.Receipts = c.last, s.receipts()
+		frame.ID, frame.Receipts = c.lastFrameID, s.receipts()
 		if !c.stacks {
 			frame.Stack = ""
 		}
 		return frame
 	case s.release:
-		return api.SettleFrame{Type: api.FrameRelease, ID: c.last, Receipts: s.receipts(), Delay: api.Duration(s.delay)}
+		return api.SettleFrame{Type: api.FrameRelease, ID: c.lastFrameID, Receipts: s.receipts(), Delay: api.Duration(s.delay)}
 	default:
-		return api.SettleFrame{Type: api.FrameAck, ID: c.last, Receipts: s.receipts()}
+		return api.SettleFrame{Type: api.FrameAck, ID: c.lastFrameID, Receipts: s.receipts()}
 	}
 }
 
 // gather takes the first settlement from the outbox, together with later ones of the same kind, until the frame is
 // full. The caller holds mu.
 func (c *settlementWriter) gather() settlement {
-	first := c.k.outbox[0]
+	first := c.consumer.outbox[0]
 	if first.nack != nil {
-		c.k.outbox = c.k.outbox[1:]
+		c.consumer.outbox = c.consumer.outbox[1:]
 		return first
 	}
 	all := settlement{release: first.release, delay: first.delay}
-	rest := make([]settlement, 0, len(c.k.outbox))
-	for _, s := range c.k.outbox {
+	rest := make([]settlement, 0, len(c.consumer.outbox))
+	for _, s := range c.consumer.outbox {
 		room := maxReceipts - len(all.held)
 		if s.nack != nil || s.release != all.release || s.delay != all.delay || room == 0 {
 			rest = append(rest, s)
@@ -172,19 +172,19 @@ func (c *settlementWriter) gather() settlement {
 			rest = append(rest, s)
 		}
 	}
-	c.k.outbox = rest
+	c.consumer.outbox = rest
 	return all
 }
 
 // extend renews leases after a third of their time. So there are two more chances if a
 // frame is lost or the server is late.
 func (c *settlementWriter) extend() bool {
-	for part := range slices.Chunk(c.k.stale(c.session, c.lease/3), maxReceipts) {
-		c.k.mu.Lock()
-		c.last++
-		id := c.last
+	for part := range slices.Chunk(c.consumer.takeDueForRenewal(c.session, c.lease/3), maxReceipts) {
+		c.consumer.mu.Lock()
+		c.lastFrameID++
+		id := c.lastFrameID
 		c.extensions[id] = extension{part, time.Now().Add(c.lease)}
-		c.k.mu.Unlock()
+		c.consumer.mu.Unlock()
 		if err := c.sock.write(api.ExtendFrame{Type: api.FrameExtend, ID: id, Receipts: settlement{held: part}.receipts()}); err != nil {
 			return false
 		}
@@ -194,46 +194,46 @@ func (c *settlementWriter) extend() bool {
 
 // wait returns the pause before a refused settlement is repeated.
 func (c *settlementWriter) wait() time.Duration {
-	c.k.mu.Lock()
-	defer c.k.mu.Unlock()
-	if len(c.k.outbox) == 0 || len(c.unconfirmed) >= maxUnconfirmed {
-		return longTime
+	c.consumer.mu.Lock()
+	defer c.consumer.mu.Unlock()
+	if len(c.consumer.outbox) == 0 || len(c.unconfirmed) >= maxUnconfirmed {
+		return idleTimerDuration
 	}
 	return max(time.Until(c.notBefore), time.Millisecond)
 }
 
 // allConfirmed reports whether the server has responded to all settlements.
 func (c *settlementWriter) allConfirmed() bool {
-	c.k.mu.Lock()
-	defer c.k.mu.Unlock()
-	return len(c.k.outbox) == 0 && len(c.unconfirmed) == 0
+	c.consumer.mu.Lock()
+	defer c.consumer.mu.Unlock()
+	return len(c.consumer.outbox) == 0 && len(c.unconfirmed) == 0
 }
 
-// settled handles the response to a settlement or an extension.
-func (c *settlementWriter) settled(frame api.SettledFrame) {
-	c.k.mu.Lock()
-	defer c.k.mu.Unlock()
+// onSettled handles the response to a settlement or an extension.
+func (c *settlementWriter) onSettled(frame api.SettledFrame) {
+	c.consumer.mu.Lock()
+	defer c.consumer.mu.Unlock()
 	s, settling := c.unconfirmed[frame.ID]
 	delete(c.unconfirmed, frame.ID)
-	c.k.failed(frame.Failed, settling)
+	c.consumer.handleRejected(frame.Failed, settling)
 	if e, ok := c.extensions[frame.ID]; ok {
 		delete(c.extensions, frame.ID)
 		for _, h := range e.held { // messages whose lease extension failed were already marked as lost
-			h.until.Store(e.until.UnixNano())
+			h.leaseDeadline.Store(e.until.UnixNano())
 		}
-		c.k.lanes.wake()
+		c.consumer.lanes.wake()
 	}
 	for _, h := range s.held {
-		c.k.forget(h)
+		c.consumer.forget(h)
 	}
-	signal(c.k.changed)
+	signal(c.consumer.changed)
 }
 
-// refused handles a settlement that the server refused. After a temporary error, the client
+// onRefused handles a settlement that the server refused. After a temporary error, the client
 // repeats the settlement.
-func (c *settlementWriter) refused(id int64, problem *api.Problem) {
-	c.k.mu.Lock()
-	defer c.k.mu.Unlock()
+func (c *settlementWriter) onRefused(id int64, problem *api.Problem) {
+	c.consumer.mu.Lock()
+	defer c.consumer.mu.Unlock()
 	s, settling := c.unconfirmed[id]
 	delete(c.unconfirmed, id)
 	delete(c.extensions, id)
@@ -242,34 +242,34 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	}
 	switch code := problem.Code; {
 	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal:
-		c.notBefore = time.Now().Add(settleAgain)
-		c.k.outbox = append(c.k.outbox, s)
+		c.notBefore = time.Now().Add(settleRetryDelay)
+		c.consumer.outbox = append(c.consumer.outbox, s)
 	case s.delay > 0: // resend a rejected snooze as a delayed nack; the next case handles a rejection of that
-		c.k.outbox = append(c.k.outbox, s.asRetry())
+		c.consumer.outbox = append(c.consumer.outbox, s.asRetry())
 	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's NackError is invalid
 		s.nack.Action, s.nack.Delay, s.nack.Reason = "retry", nil, s.nack.Reason+" ("+problem.Error()+")"
-		c.k.outbox = append(c.k.outbox, s)
+		c.consumer.outbox = append(c.consumer.outbox, s)
 	default:
-		c.k.config.Logger.Warn("the server refused a settlement: the messages come again",
-			"queue", c.k.queue, "receipts", s.receipts(), "problem", problem.Error())
+		c.consumer.config.Logger.Warn("the server refused a settlement: the messages come again",
+			"queue", c.consumer.queue, "receipts", s.receipts(), "problem", problem.Error())
 		for _, h := range s.held {
-			c.k.forget(h)
+			c.consumer.forget(h)
 		}
 	}
-	signal(c.k.changed)
+	signal(c.consumer.changed)
 }
 
 // abandon keeps the unconfirmed acks for the next connection.
 func (c *settlementWriter) abandon() {
-	c.k.mu.Lock()
-	defer c.k.mu.Unlock()
+	c.consumer.mu.Lock()
+	defer c.consumer.mu.Unlock()
 	for _, s := range c.unconfirmed {
 		if s.ack() {
-			c.k.outbox = append(c.k.outbox, s)
+			c.consumer.outbox = append(c.consumer.outbox, s)
 			continue
 		}
 		for _, h := range s.held {
-			c.k.forget(h)
+			c.consumer.forget(h)
 		}
 	}
 }

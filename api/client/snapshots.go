@@ -63,14 +63,14 @@ func UpdateState[S any](
 			return nil, err
 		}
 		// A snapshot of a trimmed history would hide the gap from later updates.
-		if len(h.Messages) >= positiveOr(snapshots.Every, 100) && !slices.ContainsFunc(h.Gaps, trimmed) {
+		if len(h.Messages) >= positiveOr(snapshots.Every, 100) && !slices.ContainsFunc(h.Gaps, isRetentionGap) {
 			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, s.State, h.Basis})
 		}
 		return decide(s.State)
 	})
 	if err == nil && unstored == nil && fresh.Payload != nil {
 		fresh.RoutingKey, fresh.ExpectedVersion = key, &latest.Version
-		storing, cancel := context.WithTimeout(WithCauses(ctx), appendSilence)
+		storing, cancel := context.WithTimeout(WithCauses(ctx), appendAttemptTimeout)
 		defer cancel()
 		_, unstored = c.Publish(storing, snapshots.Stream, fresh)
 	}

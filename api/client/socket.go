@@ -22,9 +22,9 @@ const (
 	handshakeTimeout = 10 * time.Second
 	// writeTimeout is the timeout for writing a frame.
 	writeTimeout = 10 * time.Second
-	// defaultSilence is how long the server may be silent before the client reconnects. It exceeds two of the server's
+	// defaultIdleTimeout is how long the server may be silent before the client reconnects. It exceeds two of the server's
 	// ping intervals.
-	defaultSilence = 45 * time.Second
+	defaultIdleTimeout = 45 * time.Second
 	// maxFrame is the size limit of a received frame. It exceeds the largest message in base64.
 	maxFrame = 256 << 20
 )
@@ -38,20 +38,20 @@ func (e *finalError) Unwrap() error { return e.error }
 type socket struct {
 	conn        *websocket.Conn
 	idleTimer   *time.Timer // ends the connection if no frame arrives in time
-	after       time.Duration
+	idleTimeout time.Duration
 	serverError *api.Problem // the error that the server sent before closing
 	frame       bytes.Buffer // buffer for the next frame
 }
 
-// keptBuffer is the largest read buffer that a socket reuses for its next frame.
-const keptBuffer = 1 << 20
+// maxReusedBufferBytes is the largest read buffer that a socket reuses for its next frame.
+const maxReusedBufferBytes = 1 << 20
 
 // dial opens a WebSocket. The silence parameter is its idle timeout: the connection is closed if the server sends
 // nothing for that long.
 func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*socket, error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	s := &socket{after: positiveOr(silence, defaultSilence)}
+	s := &socket{idleTimeout: positiveOr(silence, defaultIdleTimeout)}
 	alive := make(chan struct{}) // closed once s is initialized
 	header := http.Header{}
 	if err := c.authenticate(header); err != nil {
@@ -62,22 +62,22 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 		HTTPClient: c.http, HTTPHeader: header,
 		OnPingReceived: func(context.Context, []byte) bool {
 			<-alive
-			s.idleTimer.Reset(s.after)
+			s.idleTimer.Reset(s.idleTimeout)
 			return true
 		},
 	})
 	if err != nil {
-		return nil, refused(r, response, err)
+		return nil, dialError(r, response, err)
 	}
 	conn.SetReadLimit(maxFrame)
 	s.conn = conn
-	s.idleTimer = time.AfterFunc(s.after, func() { _ = conn.CloseNow() })
+	s.idleTimer = time.AfterFunc(s.idleTimeout, func() { _ = conn.CloseNow() })
 	close(alive)
 	return s, nil
 }
 
-// refused returns why the connection failed.
-func refused(r request, response *http.Response, err error) error {
+// dialError returns why the connection failed.
+func dialError(r request, response *http.Response, err error) error {
 	if response == nil || response.StatusCode == http.StatusSwitchingProtocols {
 		return fmt.Errorf("connect to %s: %w", r.name(), err)
 	}
@@ -96,21 +96,21 @@ func (s *socket) read() ([]byte, error) {
 	// close code.
 	_, reader, err := s.conn.Reader(context.Background())
 	if err != nil {
-		return nil, s.ended(err)
+		return nil, s.closeError(err)
 	}
 	if _, err := s.frame.ReadFrom(reader); err != nil {
-		return nil, s.ended(err)
+		return nil, s.closeError(err)
 	}
-	s.idleTimer.Reset(s.after)
+	s.idleTimer.Reset(s.idleTimeout)
 	data := bytes.Clone(s.frame.Bytes())
-	if s.frame.Reset(); s.frame.Cap() > keptBuffer {
+	if s.frame.Reset(); s.frame.Cap() > maxReusedBufferBytes {
 		s.frame = bytes.Buffer{}
 	}
 	return data, nil
 }
 
-// ended returns the error that matches the end of the connection.
-func (s *socket) ended(err error) error {
+// closeError returns the error that matches the end of the connection.
+func (s *socket) closeError(err error) error {
 	var closed websocket.CloseError
 	if !errors.As(err, &closed) {
 		if errors.Is(err, websocket.ErrMessageTooBig) {
@@ -215,14 +215,14 @@ func (s *socket) readFirstFrame(want string) ([]byte, error) {
 
 // reconnectSpec describes a connection that Client.keepConnected keeps open by reconnecting.
 type reconnectSpec struct {
-	request  func() request // returns the request for the next connection
-	failFast bool
-	silence  time.Duration
+	request     func() request // returns the request for the next connection
+	failFast    bool
+	idleTimeout time.Duration
 	// session serves a connection until it ends, and reports whether the server accepted
 	// the request.
-	session func(s *socket) (began bool, err error)
-	lost    func(err error, retryIn time.Duration)
-	logger  *slog.Logger // logs disconnects if the lost callback is nil
+	session      func(s *socket) (began bool, err error)
+	onDisconnect func(err error, retryIn time.Duration)
+	logger       *slog.Logger // logs disconnects if the lost callback is nil
 }
 
 // keepConnected reconnects after each lost connection. It returns nil when the context ends, or a non-retryable error.
@@ -231,7 +231,7 @@ func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 	for first := true; ; {
 		dialled := time.Now()
 		began := false
-		s, err := c.dial(ctx, l.request(), l.silence)
+		s, err := c.dial(ctx, l.request(), l.idleTimeout)
 		if err == nil {
 			began, err = l.session(s)
 			s.drop()
@@ -254,8 +254,8 @@ func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 		if problem, ok := errors.AsType[*api.Problem](err); ok {
 			after = max(after, problem.RetryAfter)
 		}
-		if l.lost != nil {
-			l.lost(err, after)
+		if l.onDisconnect != nil {
+			l.onDisconnect(err, after)
 		} else {
 			l.logger.Warn("no connection to the broker: connecting again", "error", err, "in", after)
 		}
@@ -265,10 +265,10 @@ func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 	}
 }
 
-// firstWait and maxWait are the initial and the maximum retry backoff.
+// minBackoff and maxBackoff are the initial and the maximum retry backoff.
 const (
-	firstWait = 50 * time.Millisecond
-	maxWait   = 10 * time.Second
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = 10 * time.Second
 )
 
 // backoff computes exponential backoff with jitter, so that clients that were disconnected together do not all
@@ -279,7 +279,7 @@ type backoff struct {
 
 // next returns a random delay between half of the current backoff and all of it. The backoff doubles each time.
 func (b *backoff) next() time.Duration {
-	b.last = supervise.Backoff{Min: firstWait, Max: maxWait}.Next(b.last)
+	b.last = supervise.Backoff{Min: minBackoff, Max: maxBackoff}.Next(b.last)
 	return supervise.Jitter(b.last)
 }
 

@@ -71,18 +71,18 @@ func (c *Client) Projections(ctx context.Context) (api.ProjectionList, error) {
 
 // StopProjection stops a projection in all brokers.
 func (c *Client) StopProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
-	return c.turnProjection(ctx, name, "stop")
+	return c.postProjectionAction(ctx, name, "stop")
 }
 
 // StartProjection starts a stopped projection again.
 func (c *Client) StartProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
-	return c.turnProjection(ctx, name, "start")
+	return c.postProjectionAction(ctx, name, "start")
 }
 
 // RebuildProjection builds a projection again from the log, while queries use the old one.
 // The server refuses this with events_gone if the log no longer has its first events.
 func (c *Client) RebuildProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
-	return c.turnProjection(ctx, name, "rebuild")
+	return c.postProjectionAction(ctx, name, "rebuild")
 }
 
 // ForceRebuildProjection rebuilds a projection from the log, even if the log no longer has its first events. The
@@ -95,14 +95,14 @@ func (c *Client) ForceRebuildProjection(ctx context.Context, name string) (api.P
 
 // RetryProjection makes a failed projection retry the event on which it failed.
 func (c *Client) RetryProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
-	return c.turnProjection(ctx, name, "retry")
+	return c.postProjectionAction(ctx, name, "retry")
 }
 
 // SkipProjection makes a failed projection skip the event on which it failed.
 func (c *Client) SkipProjection(ctx context.Context, name string) (api.ProjectionResult, error) {
-	return c.turnProjection(ctx, name, "skip")
+	return c.postProjectionAction(ctx, name, "skip")
 }
 
-func (c *Client) turnProjection(ctx context.Context, name, verb string) (api.ProjectionResult, error) {
+func (c *Client) postProjectionAction(ctx context.Context, name, verb string) (api.ProjectionResult, error) {
 	return call[api.ProjectionResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "projections", name, verb}})
 }

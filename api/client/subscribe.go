@@ -171,7 +171,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	if config.ReportFailures {
 		s.handle = failurePolicy{s, handle, running.Done(), map[assignment]bool{}}.batch
 	}
-	workers := s.work(working, stop)
+	workers := s.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {
 		s.close()
 		_ = supervise.Sleep(working, s.config.Grace)
@@ -180,7 +180,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	defer ended()
 
 	l := reconnectSpec{
-		request: s.request, failFast: s.config.FailFast, silence: s.config.Silence, lost: s.config.OnLost, logger: slog.With("stream", s.stream),
+		request: s.request, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: slog.With("stream", s.stream),
 		session: func(sock *socket) (bool, error) { return s.session(running, sock) },
 	}
 	err := c.keepConnected(running, l)
@@ -210,7 +210,7 @@ func (s *subscription) request() request {
 	setNumber(query, "epoch", int64(s.config.Epoch))
 	if s.epoch != 0 {
 		setNumber(query, "epoch", int64(s.epoch))
-		query.Set("from", s.received.String()) // resume offset; with a point, used only to detect messages lost in a restore
+		query.Set("from", s.receivedEnd.String()) // resume offset; with a point, used only to detect messages lost in a restore
 	}
 	set(query, "log", string(s.log)) // a broker of another log refuses to resume
 	set(query, "point", s.config.Point)

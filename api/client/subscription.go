@@ -23,9 +23,9 @@ type subscription struct {
 	config SubscribeConfig
 	handle batchHandler
 	// changed is signaled when there are new commits or acks.
-	changed chan struct{}
-	idle    chan struct{}    // closed after all handlers have ended
-	lanes   *keyedQueue[int] // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
+	changed      chan struct{}
+	handlersDone chan struct{}    // closed after all handlers have ended
+	lanes        *keyedQueue[int] // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
 
 	mu         sync.Mutex
 	ready      sync.Cond // uses mu; signaled on new messages and on close
@@ -50,36 +50,36 @@ type subscription struct {
 	// the sequence number of entries[0], and s.taken that of the first entry still waiting for a handler.
 	entries      []entry
 	first, taken int
-	// received is the offset after the last received message. It applies only outside a consumer group.
-	received domain.Offset
-	order    offsetChecker
-	// done maps each partition lease to the offset below which all messages were handled. Outside a consumer group, the
+	// receivedEnd is the offset after the last received message. It applies only outside a consumer group.
+	receivedEnd domain.Offset
+	order       offsetChecker
+	// handledBelow maps each partition lease to the offset below which all messages were handled. Outside a consumer group, the
 	// only key is the zero lease.
-	done          map[domain.Lease]domain.Offset
+	handledBelow  map[domain.Lease]domain.Offset
 	handled       int // number of handled messages
 	reportedCount int // number of handled messages as of the last ack or commit
-	// The since field is the sequence number of the first connection after the replication point was last reset.
+	// firstSessionAfterReset is the sequence number of the first connection after the replication point was last reset.
 	// Messages received on earlier connections are ignored. The confirmed field is the offset after the last commit
 	// that the server confirmed.
-	since     int
-	confirmed domain.Offset
-	withdrawn chan struct{} // closed when a reset invalidates the received messages
-	moved     bool          // the server reported that the point was moved
-	marked    time.Time     // when this group member last recorded progress past filtered-out messages
+	firstSessionAfterReset int
+	confirmed              domain.Offset
+	withdrawn              chan struct{} // closed when a reset invalidates the received messages
+	pointMoved             bool          // the server reported that the point was moved
+	progressMarkedAt       time.Time     // when this group member last recorded progress past filtered-out messages
 }
 
 // entry is a received message or a mark. A mark records progress past filtered-out messages at the end of a frame.
 type entry struct {
-	message    *api.StreamMessage
-	log        domain.LogID
-	epoch      domain.Position
-	generation domain.Position
-	reader     domain.Reader
-	next       domain.Offset // the offset that follows this entry
-	session    int
-	done       bool
-	mark       bool           // no message: the entry only records progress past filtered-out ones
-	leases     []domain.Lease // for a progress-only entry in a group: the partition leases that it advances
+	message      *api.StreamMessage
+	log          domain.LogID
+	epoch        domain.Position
+	generation   domain.Position
+	reader       domain.Reader
+	next         domain.Offset // the offset that follows this entry
+	session      int
+	done         bool
+	progressOnly bool           // no message: the entry only records progress past filtered-out ones
+	leases       []domain.Lease // for a progress-only entry in a group: the partition leases that it advances
 }
 
 func (e *entry) value() Message { return Message{*e.message, e.epoch, e.generation, e.reader, e.log} }
@@ -87,7 +87,7 @@ func (e *entry) value() Message { return Message{*e.message, e.epoch, e.generati
 func newSubscription(c *Client, stream string, config SubscribeConfig, handle batchHandler) *subscription {
 	s := &subscription{
 		client: c, stream: stream, config: config, handle: handle, member: config.Member,
-		changed: make(chan struct{}, 1), idle: make(chan struct{}), done: map[domain.Lease]domain.Offset{},
+		changed: make(chan struct{}, 1), handlersDone: make(chan struct{}), handledBelow: map[domain.Lease]domain.Offset{},
 		handover: config.Point != "", handovers: offsets{}, withdrawn: make(chan struct{}),
 	}
 	if s.member == "" && config.Point != "" {
@@ -106,12 +106,12 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	defer s.mu.Unlock()
 	switch {
 	case s.epoch == 0:
-		s.epoch, s.received = frame.Epoch, frame.Next
+		s.epoch, s.receivedEnd = frame.Epoch, frame.Next
 		s.group = frame.Leases != nil
 	case s.group && !frame.Resumed:
 		return &finalError{api.NewProblem(domain.PointNotFound, fmt.Sprintf("The point %s was deleted.", s.config.Point))}
-	case !s.group && s.config.Point == "" && frame.Next != s.received:
-		return &finalError{&GapError{Want: s.received, Got: frame.Next}}
+	case !s.group && s.config.Point == "" && frame.Next != s.receivedEnd:
+		return &finalError{&GapError{Want: s.receivedEnd, Got: frame.Next}}
 	}
 	// Accept a changed epoch: the database was restored, but the stream still has all messages received so far.
 	s.epoch, s.log = frame.Epoch, frame.Log
@@ -119,30 +119,30 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	// A changed generation means that an operator has reset the replication point. With older servers, the only sign of
 	// a reset is a start offset before the last commit.
 	renewed := frame.Resumed && s.generation != 0 && frame.Generation != s.generation
-	moved := s.moved || renewed || (!s.group && frame.Next < s.confirmed)
-	s.moved, s.generation = false, frame.Generation
+	moved := s.pointMoved || renewed || (!s.group && frame.Next < s.confirmed)
+	s.pointMoved, s.generation = false, frame.Generation
 	s.member, s.reader = frame.Member, frame.Reader
 	s.leases = frame.Leases
 	clear(s.handovers)
-	s.order = newOrder(s.config.Key != "" || frame.Filtered, s.group, frame.Next)
+	s.order = newOffsetChecker(s.config.Key != "" || frame.Filtered, s.group, frame.Next)
 	if s.group || moved {
 		// The buffered messages are obsolete: reassigned, skipped by the reset, or about to be redelivered.
-		s.since = s.sessions
+		s.firstSessionAfterReset = s.sessions
 		close(s.withdrawn)
 		s.withdrawn = make(chan struct{})
-		clear(s.done)
+		clear(s.handledBelow)
 		s.forget(func(*entry) bool { return true })
 	}
 	if moved {
-		s.received, s.confirmed = frame.Next, 0
-	} else if frame.Next > s.received {
-		s.received = frame.Next // an operator has moved the point forward
+		s.receivedEnd, s.confirmed = frame.Next, 0
+	} else if frame.Next > s.receivedEnd {
+		s.receivedEnd = frame.Next // an operator has moved the point forward
 	}
 	return nil
 }
 
-// withdrawal returns a channel that is closed when the messages received so far become obsolete.
-func (s *subscription) withdrawal() <-chan struct{} {
+// obsoleteSignal returns a channel that is closed when the messages received so far become obsolete.
+func (s *subscription) obsoleteSignal() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.withdrawn
@@ -150,7 +150,7 @@ func (s *subscription) withdrawal() <-chan struct{} {
 
 // forget removes the waiting messages that match. The caller holds mu.
 func (s *subscription) forget(match func(*entry) bool) {
-	drop := func(e *entry) { *e = entry{mark: true, done: true} }
+	drop := func(e *entry) { *e = entry{progressOnly: true, done: true} }
 	if s.lanes != nil {
 		for _, number := range s.lanes.drop(func(number int) bool { return match(&s.entries[number-s.first]) }) {
 			drop(&s.entries[number-s.first])
@@ -158,7 +158,7 @@ func (s *subscription) forget(match func(*entry) bool) {
 	} else {
 		waiting := s.entries[s.taken-s.first:]
 		for i := range waiting {
-			if !waiting[i].mark && match(&waiting[i]) {
+			if !waiting[i].progressOnly && match(&waiting[i]) {
 				drop(&waiting[i])
 			}
 		}
@@ -178,23 +178,23 @@ func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) 
 		if err := s.order.check(m); err != nil {
 			return &finalError{err}
 		}
-		if !s.group && m.Offset < s.received {
+		if !s.group && m.Offset < s.receivedEnd {
 			continue // already buffered or handled
 		}
 		s.add(entry{message: m, log: s.log, epoch: s.epoch, generation: s.generation, reader: s.reader, next: m.Offset + 1, session: s.sessions})
-		s.received = max(s.received, m.Offset+1)
+		s.receivedEnd = max(s.receivedEnd, m.Offset+1)
 	}
-	if err := s.order.end(next); err != nil {
+	if err := s.order.checkNextOffset(next); err != nil {
 		return &finalError{err}
 	}
 	switch {
-	case !s.group && next > s.received:
-		s.add(entry{next: next, session: s.sessions, mark: true, done: true})
-		s.received = next
-	case s.group && s.config.Key != "" && time.Since(s.marked) > markInterval:
+	case !s.group && next > s.receivedEnd:
+		s.add(entry{next: next, session: s.sessions, progressOnly: true, done: true})
+		s.receivedEnd = next
+	case s.group && s.config.Key != "" && time.Since(s.progressMarkedAt) > progressMarkInterval:
 		// The client must commit past the messages that its key pattern filters out.
-		s.add(entry{next: next, session: s.sessions, mark: true, done: true, leases: s.leases})
-		s.marked = time.Now()
+		s.add(entry{next: next, session: s.sessions, progressOnly: true, done: true, leases: s.leases})
+		s.progressMarkedAt = time.Now()
 	}
 	s.advance()
 	if s.lanes == nil {
@@ -205,7 +205,7 @@ func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) 
 
 func (s *subscription) add(e entry) {
 	s.entries = append(s.entries, e)
-	if s.lanes != nil && !e.mark {
+	if s.lanes != nil && !e.progressOnly {
 		s.lanes.push(e.message.RoutingKey, true, s.first+len(s.entries)-1)
 	}
 }
@@ -216,16 +216,16 @@ func (s *subscription) advance() {
 	for n < len(s.entries) && s.entries[n].done {
 		e := &s.entries[n]
 		switch {
-		case e.session < s.since:
-		case !e.mark:
-			s.done[e.message.Lease] = e.next
+		case e.session < s.firstSessionAfterReset:
+		case !e.progressOnly:
+			s.handledBelow[e.message.Lease] = e.next
 			s.handled++
 		case s.group:
 			for _, by := range e.leases {
-				s.done[by] = e.next
+				s.handledBelow[by] = e.next
 			}
 		default:
-			s.done[domain.Lease{}] = e.next
+			s.handledBelow[domain.Lease{}] = e.next
 		}
 		*e = entry{} // frees the message's memory
 		n++
@@ -251,16 +251,16 @@ func signal(tokens chan struct{}) {
 	}
 }
 
-// markInterval is how often a group member commits past the messages that its key pattern filters out.
-const markInterval = time.Second
+// progressMarkInterval is how often a group member commits past the messages that its key pattern filters out.
+const progressMarkInterval = time.Second
 
-// work starts the handlers. It calls stop when a handler returns an error.
-func (s *subscription) work(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
+// startHandlers starts the handlers. It calls stop when a handler returns an error.
+func (s *subscription) startHandlers(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
 	var workers sync.WaitGroup
 	for range s.config.Concurrency {
 		workers.Go(func() {
 			for {
-				number, batch := s.take()
+				number, batch := s.takeBatch()
 				if len(batch) == 0 {
 					return
 				}
@@ -270,14 +270,14 @@ func (s *subscription) work(ctx context.Context, stop context.CancelCauseFunc) *
 	}
 	go func() {
 		workers.Wait()
-		close(s.idle)
+		close(s.handlersDone)
 	}()
 	return &workers
 }
 
-// take waits for the next batch of messages for a handler, and returns it with the sequence number of its first buffer
+// takeBatch waits for the next batch of messages for a handler, and returns it with the sequence number of its first buffer
 // entry. The batch is empty once the subscription has ended.
-func (s *subscription) take() (number int, batch []Message) {
+func (s *subscription) takeBatch() (number int, batch []Message) {
 	if s.lanes != nil {
 		numbers := s.lanes.next(1)
 		if len(numbers) == 0 {
@@ -291,7 +291,7 @@ func (s *subscription) take() (number int, batch []Message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for {
-		for s.taken-s.first < len(s.entries) && s.entries[s.taken-s.first].mark {
+		for s.taken-s.first < len(s.entries) && s.entries[s.taken-s.first].progressOnly {
 			s.taken++
 		}
 		if s.closed {
@@ -306,7 +306,7 @@ func (s *subscription) take() (number int, batch []Message) {
 	batch = make([]Message, 0, min(s.config.MaxBatch, len(s.entries)-(s.taken-s.first)))
 	for s.taken-s.first < len(s.entries) && len(batch) < s.config.MaxBatch {
 		e := &s.entries[s.taken-s.first]
-		if e.mark {
+		if e.progressOnly {
 			break
 		}
 		batch = append(batch, e.value())
@@ -317,7 +317,7 @@ func (s *subscription) take() (number int, batch []Message) {
 
 // call runs the handler for a batch of successive entries. It calls stop after an error.
 func (s *subscription) call(ctx context.Context, number int, batch []Message, stop context.CancelCauseFunc) {
-	err := errExited
+	err := errGoexit
 	defer func() {
 		if s.recordResult(ctx, number, batch, err); err != nil {
 			stop(err)
@@ -328,7 +328,7 @@ func (s *subscription) call(ctx context.Context, number int, batch []Message, st
 
 // recordResult notes the result of a handler.
 func (s *subscription) recordResult(ctx context.Context, number int, batch []Message, err error) {
-	succeeded := err == nil || stops(err)
+	succeeded := err == nil || isCleanStop(err)
 	s.mu.Lock()
 	if succeeded {
 		for i := range batch {

@@ -46,12 +46,12 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
 		switch {
 		case problem.Code == domain.PointMoved:
-			s.movedAway()
+			s.notePointReset()
 		case problem.Code == domain.PointTaken && s.displacedByOwnConnection(running):
 			err = problem // not a finalError, so the client reconnects
 		}
 	}
-	close(p.gone)
+	close(p.disconnected)
 	<-written
 	return true, err
 }
@@ -80,11 +80,11 @@ func (s *subscription) notePause(reason string) {
 	s.paused = reason
 }
 
-// movedAway records that the replication point was reset, so that the next connection starts at the point's new offset.
-func (s *subscription) movedAway() {
+// notePointReset records that the replication point was reset, so that the next connection starts at the point's new offset.
+func (s *subscription) notePointReset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.moved = true
+	s.pointMoved = true
 }
 
 // messagesPrefix is the beginning of the most frequent frames.
@@ -103,13 +103,13 @@ func (s *subscription) listen(sock *socket, p *commitWriter) error {
 				return err
 			}
 		}
-		if err := s.hear(sock, p, kind, data); err != nil {
+		if err := s.handleFrame(sock, p, kind, data); err != nil {
 			return err
 		}
 	}
 }
 
-func (s *subscription) hear(sock *socket, p *commitWriter, kind string, data []byte) error {
+func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, data []byte) error {
 	switch kind {
 	case api.FrameMessages:
 		frame, err := decodeMessages(data)
@@ -131,7 +131,7 @@ func (s *subscription) hear(sock *socket, p *commitWriter, kind string, data []b
 		if err != nil {
 			return err
 		}
-		p.done(frame.Lease, frame.Offset, nil)
+		p.onCommitted(frame.Lease, frame.Offset, nil)
 	case api.FrameAssigned:
 		frame, err := decode[api.AssignedFrame](data)
 		if err != nil {
@@ -147,7 +147,7 @@ func (s *subscription) hear(sock *socket, p *commitWriter, kind string, data []b
 			return err
 		}
 		if frame.Close == 0 && frame.Offset != nil {
-			return p.refused(frame.Lease, *frame.Offset, frame.Problem)
+			return p.onRefused(frame.Lease, *frame.Offset, frame.Problem)
 		}
 	default: // ignore unknown frames from newer servers
 	}

@@ -25,33 +25,33 @@ const (
 
 // verdict is the meaning of a handler's result, by the rules of "Wrapped and joined errors" in docs/guides/retries.md.
 type verdict struct {
-	kind  verdictKind
-	nack  *NackError
-	delay time.Duration // of a release
-	each  BatchError
+	kind       verdictKind
+	nack       *NackError
+	delay      time.Duration // of a release
+	perMessage BatchError
 }
 
 // maxWrapped limits the number of errors that verdictOf visits, because an error may wrap itself.
 const maxWrapped = 1 << 16
 
-// severalWrapped is the type of an error from fmt.Errorf with several %w. That is one error with an explanation, not a group.
-var severalWrapped = reflect.TypeOf(fmt.Errorf("%w%w", errExited, errExited))
+// multiWrapErrorType is the type of an error from fmt.Errorf with several %w. That is one error with an explanation, not a group.
+var multiWrapErrorType = reflect.TypeOf(fmt.Errorf("%w%w", errGoexit, errGoexit))
 
 // verdictOf panics if the error's methods do, or if it wraps itself. safely turns such an error into an ordinary one.
 func verdictOf(err error) verdict {
 	if err == nil {
 		return verdict{}
 	}
-	return judge(err, new(maxWrapped))
+	return findVerdict(err, new(maxWrapped))
 }
 
-// stops reports whether a result is ErrStop without a failure beside it, so that the message counts as handled.
-func stops(err error) bool { return verdictOf(err).kind == verdictStop }
+// isCleanStop reports whether a result is ErrStop without a failure beside it, so that the message counts as handled.
+func isCleanStop(err error) bool { return verdictOf(err).kind == verdictStop }
 
-func init() { handled.Stops = stops } // the inbox and the projector follow the same rules
+func init() { handled.Stops = isCleanStop } // the inbox and the projector follow the same rules
 
-// judge returns the verdict of the outermost decision in an error, or the highest one among joined errors.
-func judge(err error, budget *int) verdict {
+// findVerdict returns the verdict of the outermost decision in an error, or the highest one among joined errors.
+func findVerdict(err error, budget *int) verdict {
 	if *budget--; *budget < 0 {
 		panic("the handler's error wraps itself")
 	}
@@ -64,8 +64,8 @@ func judge(err error, budget *int) verdict {
 		if cause == nil {
 			continue
 		}
-		v := judge(cause, budget)
-		if v.kind == verdictFailure && reflect.TypeOf(err) == severalWrapped {
+		v := findVerdict(cause, budget)
+		if v.kind == verdictFailure && reflect.TypeOf(err) == multiWrapErrorType {
 			continue
 		}
 		if v.kind > inner.kind || v.kind == inner.kind && v.delay > inner.delay {
@@ -87,7 +87,7 @@ func ownVerdict(err error) verdict {
 	case snoozeError:
 		return verdict{kind: verdictRelease, delay: time.Duration(e)}
 	case BatchError:
-		return verdict{kind: verdictBatch, each: e}
+		return verdict{kind: verdictBatch, perMessage: e}
 	}
 	_, group := err.(interface{ Unwrap() []error }) // its Is and As would answer for any one member
 	is := func(target error) bool {

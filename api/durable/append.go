@@ -12,7 +12,7 @@ import (
 
 func (s *Server) append(w http.ResponseWriter, r *Request) error {
 	request := commands.DurableAppend{
-		Stream: r.Name, Actor: r.Actor, MaxPayload: maxPayload, Close: closes(r), StreamSeq: r.Header.Get(headerSeq),
+		Stream: r.Name, Actor: r.Actor, MaxPayload: maxPayload, Close: closesStream(r), StreamSeq: r.Header.Get(headerSeq),
 	}
 	if !eventstore.IsLabel(request.StreamSeq) {
 		return refuse(headerSeq, eventstore.LabelRule)

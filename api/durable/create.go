@@ -35,7 +35,7 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 		if spec.Messages, err = messagesOf(r.Body, spec.Stream.ContentType); err != nil {
 			return err
 		}
-		spec.Messages = append(spec.first, spec.Messages...)
+		spec.Messages = append(spec.initialMessages, spec.Messages...)
 		if created, err = s.config.Commands.DeclareDurable(r.Context(), r.Actor, spec.DurableSpec); err != nil {
 			return err
 		}
@@ -82,14 +82,14 @@ func addressOf(r *Request) string {
 // specification holds the requested settings of a new stream.
 type specification struct {
 	commands.DurableSpec
-	from  eventstore.Start // fork point in the source stream; StartLatest is its end
-	first []commands.Message
+	from            eventstore.Start // fork point in the source stream; StartLatest is its end
+	initialMessages []commands.Message
 }
 
 // specOf parses the settings of a new stream from the request headers.
 func (s *Server) specOf(r *Request) (spec specification, err error) {
 	spec.DurableSpec = commands.DurableSpec{
-		Name: r.Name, MaxPayload: maxPayload, Closed: closes(r), Stream: eventstore.DurableStream{ContentType: r.Header.Get("Content-Type")},
+		Name: r.Name, MaxPayload: maxPayload, Closed: closesStream(r), Stream: eventstore.DurableStream{ContentType: r.Header.Get("Content-Type")},
 	}
 	if !eventstore.IsLabel(spec.Stream.ContentType) { // the content type is stored with every message, so it must be a valid label
 		return spec, refuse("Content-Type", eventstore.LabelRule)

@@ -95,7 +95,7 @@ func (spec *specification) applySubOffset(page *queries.StreamPage, contentType 
 		spec.End += eventstore.Offset(sub)
 	case !isJSON(contentType) && len(page.Messages) > 0 && sub <= int64(len(page.Messages[0].Payload)):
 		m := page.Messages[0]
-		spec.first = []commands.Message{{Payload: m.Payload[:sub], ContentType: m.ContentType, RoutingKey: m.RoutingKey}}
+		spec.initialMessages = []commands.Message{{Payload: m.Payload[:sub], ContentType: m.ContentType, RoutingKey: m.RoutingKey}}
 	default:
 		return refuse(headerSubOffset, "goes beyond the next message: %d", sub)
 	}

@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// pollFor is the long-poll timeout. The protocol's conformance suite waits only 5 seconds for a response.
-	pollFor = 4 * time.Second
-	// followFor is the duration of an SSE response, after which the client reconnects.
-	followFor = time.Minute
-	heartbeat = 15 * time.Second
+	// longPollTimeout is the long-poll timeout. The protocol's conformance suite waits only 5 seconds for a response.
+	longPollTimeout = 4 * time.Second
+	// sseDuration is the duration of an SSE response, after which the client reconnects.
+	sseDuration = time.Minute
+	heartbeat   = 15 * time.Second
 )
 
 func (s *Server) subscribe(ctx context.Context, r *Request, start eventstore.Start) (api.Subscription, error) {
@@ -32,7 +32,7 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 		return err
 	}
 	defer subscription.Close()
-	batch, err := subscription.Next(r.Context(), pollFor)
+	batch, err := subscription.Next(r.Context(), longPollTimeout)
 	closed := isCode(err, eventstore.StreamIsClosed)
 	if closed {
 		batch.Next = subscription.Subscribed().Next
@@ -51,7 +51,7 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 	header := w.Header()
 	s.setOffsetHeaders(header, state, batch.Next.Offset, closed)
 	if whole {
-		header.Set(headerUpToDate, isTrue)
+		header.Set(headerUpToDate, trueValue)
 	}
 	if !closed {
 		header.Set(headerCursor, cursorAfter(r.URL.Query().Get("cursor")))
@@ -67,7 +67,7 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 // follow streams messages as Server-Sent Events for a limited time. It returns an error only if it has sent nothing.
 // Otherwise the client learns of the error when it reconnects.
 func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
-	ctx, cancel := context.WithTimeout(r.Context(), followFor)
+	ctx, cancel := context.WithTimeout(r.Context(), sseDuration)
 	defer cancel()
 	subscription, err := s.subscribe(ctx, r, start)
 	if err != nil {
@@ -99,7 +99,7 @@ func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.Durabl
 			fallthrough
 		case closed, first && batch.Next.Offset >= batch.End:
 			out = appendControl(out, &control{
-				Next: s.nameOf(state.Place(batch.Next.Offset)), Cursor: cursorAfter(cursor), UpToDate: batch.Next.Offset >= batch.End, Closed: closed,
+				Next: s.formatOffset(state.Place(batch.Next.Offset)), Cursor: cursorAfter(cursor), UpToDate: batch.Next.Offset >= batch.End, Closed: closed,
 			})
 		case !first:
 			out = append(out[:0], ": heartbeat\n\n"...)
@@ -126,13 +126,13 @@ func cursorAfter(given string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// slowestReader is the minimum read throughput of a client, in bytes per second.
-const slowestReader = 64 << 10
+// minReadBytesPerSecond is the minimum read throughput of a client, in bytes per second.
+const minReadBytesPerSecond = 64 << 10
 
 // send writes and flushes part of a response.
 func (s *Server) send(ctx context.Context, w http.ResponseWriter, data []byte) error {
 	to := http.NewResponseController(w)
-	timeout := s.config.Stuck + time.Duration(len(data)/slowestReader)*time.Second
+	timeout := s.config.Stuck + time.Duration(len(data)/minReadBytesPerSecond)*time.Second
 	if err := to.SetWriteDeadline(time.Now().Add(timeout)); err != nil || ctx.Err() != nil {
 		return cmp.Or(err, ctx.Err())
 	}

@@ -32,7 +32,7 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 		if live != "" {
 			return refuse("offset", "is missing: live needs it")
 		}
-		offsets = []string{beginning}
+		offsets = []string{offsetBeginning}
 	}
 	start, err := s.startOf("offset", offsets[0])
 	if err != nil {
@@ -66,7 +66,7 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	if start.Kind == eventstore.StartLatest {
 		s.setOffsetHeaders(w.Header(), state, state.End, state.Closed)
-		w.Header().Set(headerUpToDate, isTrue)
+		w.Header().Set(headerUpToDate, trueValue)
 		s.write(w, r, bodyOf(nil, state.ContentType))
 		return nil
 	}
@@ -83,16 +83,16 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	s.setOffsetHeaders(header, state, page.Next, closed)
 	header.Set("Cache-Control", "private, no-cache") // there may be more at the same offset later
 	if whole {
-		header.Set(headerUpToDate, isTrue)
+		header.Set(headerUpToDate, trueValue)
 	}
 	if !whole || closed {
 		header.Set("Cache-Control", "private, max-age=60, stale-while-revalidate=300")
 	}
-	tag := `"` + s.nameOf(state.Place(page.Next-eventstore.Offset(len(page.Messages)))) + ":" + s.nameOf(state.Place(page.Next))
+	tag := `"` + s.formatOffset(state.Place(page.Next-eventstore.Offset(len(page.Messages)))) + ":" + s.formatOffset(state.Place(page.Next))
 	if closed {
 		tag += ":c"
 	}
-	if n := erasedAmong(page.Messages); n > 0 { // change the ETag, so that caches drop erased payloads
+	if n := countErased(page.Messages); n > 0 { // change the ETag, so that caches drop erased payloads
 		tag += ":e" + strconv.Itoa(n)
 	}
 	tag += `"`
@@ -105,7 +105,7 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	return nil
 }
 
-func erasedAmong(messages []*eventstore.StreamMessage) (n int) {
+func countErased(messages []*eventstore.StreamMessage) (n int) {
 	for _, m := range messages {
 		if len(m.Payload) == 0 && bytes.Contains(m.Headers, []byte(`"leat-erased"`)) {
 			n++
@@ -123,27 +123,27 @@ func (s *Server) write(w http.ResponseWriter, r *Request, body []byte) {
 
 // Special offsets that the protocol defines.
 const (
-	beginning = "-1"
-	now       = "now"
+	offsetBeginning = "-1"
+	offsetNow       = "now"
 )
 
-// nameOf encodes a stream position as a protocol offset. These offsets sort lexicographically.
-func (s *Server) nameOf(p eventstore.StreamPosition) string {
+// formatOffset encodes a stream position as a protocol offset. These offsets sort lexicographically.
+func (s *Server) formatOffset(p eventstore.StreamPosition) string {
 	return strings.TrimSuffix(fmt.Sprintf("%016d_%016d_%s", p.Epoch, p.Offset, s.config.LogID), "_")
 }
 
-// placeName matches the epoch, the offset and the log. The offsets of earlier releases name no log.
-var placeName = regexp.MustCompile(`\A(\d{16})_(\d{16})(?:_([0-9a-f]{16}))?\z`)
+// offsetPattern matches the epoch, the offset and the log. The offsets of earlier releases name no log.
+var offsetPattern = regexp.MustCompile(`\A(\d{16})_(\d{16})(?:_([0-9a-f]{16}))?\z`)
 
 // startOf parses a protocol offset. The all-zero value means offset 0 in any stream.
 func (s *Server) startOf(field, name string) (eventstore.Start, error) {
 	switch name {
-	case beginning:
+	case offsetBeginning:
 		return eventstore.Start{Kind: eventstore.StartEarliest}, nil
-	case now:
+	case offsetNow:
 		return eventstore.Start{Kind: eventstore.StartLatest}, nil
 	}
-	parts := placeName.FindStringSubmatch(name)
+	parts := offsetPattern.FindStringSubmatch(name)
 	if parts == nil {
 		return eventstore.Start{}, refuse(field, "must be -1, now, or an offset that the broker gave, not %.100q", name)
 	}

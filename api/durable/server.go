@@ -36,13 +36,13 @@ const (
 	headerReceived = "Producer-Received-Seq"
 )
 
-// exposed lists the response headers that CORS exposes to other origins.
-var exposed = strings.Join([]string{
+// exposedHeaders lists the response headers that CORS exposes to other origins.
+var exposedHeaders = strings.Join([]string{
 	headerNext, headerUpToDate, headerClosed, headerCursor, headerTTL, headerExpiresAt, headerEncoding,
 	headerEpoch, headerNumber, headerExpected, headerReceived, "ETag", "Location", "Retry-After", "X-Request-Id", api.LogHeader,
 }, ", ")
 
-const isTrue = "true"
+const trueValue = "true"
 
 // Root is the URL path prefix of streams.
 const Root = "/ds/"
@@ -84,7 +84,7 @@ func (s *Server) Serve(w http.ResponseWriter, r *Request) error {
 	header.Set("Content-Security-Policy", "sandbox")          // stored HTML must not run with the viewer's credentials
 	header.Set("Cross-Origin-Resource-Policy", "same-origin") // does not affect CORS requests
 	header.Set("Cache-Control", "no-store")
-	header.Set("Access-Control-Expose-Headers", exposed)
+	header.Set("Access-Control-Expose-Headers", exposedHeaders)
 	switch r.Method {
 	case http.MethodPut:
 		return s.create(w, r)
@@ -110,14 +110,14 @@ func (s *Server) remove(w http.ResponseWriter, r *Request) error {
 	return nil
 }
 
-// closes reports whether the request closes its stream.
-func closes(r *Request) bool { return strings.EqualFold(r.Header.Get(headerClosed), isTrue) }
+// closesStream reports whether the request closes its stream.
+func closesStream(r *Request) bool { return strings.EqualFold(r.Header.Get(headerClosed), trueValue) }
 
 // setOffsetHeaders sets the response headers for the next offset and for a closed stream.
 func (s *Server) setOffsetHeaders(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
-	header.Set(headerNext, s.nameOf(state.Place(next)))
+	header.Set(headerNext, s.formatOffset(state.Place(next)))
 	if closed {
-		header.Set(headerClosed, isTrue)
+		header.Set(headerClosed, trueValue)
 	}
 }
 

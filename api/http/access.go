@@ -19,7 +19,7 @@ func (s *server) admit(c *call, r route) (err error) {
 	if c.query, err = readQuery(c.r.URL.RawQuery, c.op); err != nil {
 		return err
 	}
-	if r.need&access.Everyone == 0 {
+	if r.requiredRight&access.Everyone == 0 {
 		if c.identity, err = s.Access.Identify(c.r, c.query.text(ticketParameter.name)); err != nil {
 			return err
 		}
@@ -35,8 +35,8 @@ func (s *server) admit(c *call, r route) (err error) {
 	if c.actor, err = c.actorFor("Leat-Client", client); err != nil {
 		return err
 	}
-	c.need, c.channel = r.need, r.channel(c)
-	if err := s.Access.Check(c.identity, c.need, c.channel); err != nil || !r.op.readsMessages {
+	c.requiredRight, c.channel = r.requiredRight, r.channel(c)
+	if err := s.Access.Check(c.identity, c.requiredRight, c.channel); err != nil || !r.op.readsMessages {
 		return err
 	}
 	return s.Commands.NoteRead(c.ctx(), c.actor, c.op.id, 0, c.channel)
@@ -78,15 +78,15 @@ func (s *server) allowFound(c *call, need access.Right, channels ...string) erro
 	return err
 }
 
-// note records an authentication or authorization failure in the event log.
-func (s *server) note(c *call, r route, err error) {
+// recordDenial records an authentication or authorization failure in the event log.
+func (s *server) recordDenial(c *call, r route, err error) {
 	s.Access.Note(c.r, err, c.identity, c.actor, access.Denied{Route: strings.TrimSpace(r.method + " " + r.path), Channel: c.channel})
 }
 
 // streamingContext returns the context for a streaming response. At shutdown, or when the caller's access is revoked, the
 // context is cancelled and hurry is called.
 func (s *server) streamingContext(c *call, hurry func()) (context.Context, func()) {
-	held, end := s.Access.Hold(c.ctx(), c.identity, c.need, c.channel)
+	held, end := s.Access.Hold(c.ctx(), c.identity, c.requiredRight, c.channel)
 	hurried := make(chan struct{})
 	stop := context.AfterFunc(held, func() {
 		defer close(hurried)

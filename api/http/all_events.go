@@ -56,24 +56,24 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 	if c.r.Method == http.MethodHead {
 		return nil
 	}
-	w := lineWriter{c: c, control: control, timeout: s.Stuck}
+	w := lineWriter{call: c, control: control, timeout: s.Stuck}
 	err = w.write(ctx, nil)
 	if err == nil {
 		r := &eventWriter{LogReader: log, framing: f, head: s.Head, follow: filter.Follow, omitPayloads: filter.WithoutPayload, heartbeat: s.Heartbeat}
 		err = r.copy(ctx, &w)
 	}
 	info := infoOf(c.r)
-	info.messages, info.end = w.messages, "complete"
+	info.messages, info.endReason = w.messages, "complete"
 	if err == nil {
 		return nil
 	}
-	info.end = clientClosed
+	info.endReason = clientClosed
 	if err = endCause(ctx, err); w.broken || errors.Is(err, context.Canceled) {
 		return nil
 	}
 	// The status was sent already, so the problem comes after the events.
 	p, _ := s.problem(c, err)
-	info.end = string(p.Code)
+	info.endReason = string(p.Code)
 	_ = w.write(ctx, f.end(nil, p))
 	return nil
 }
@@ -129,7 +129,7 @@ func (r *eventWriter) read(ctx context.Context, to chan<- eventChunk) error {
 	r.lastSent = time.Now()
 	for {
 		for !r.Done() {
-			if err := r.readOn(ctx, to); err != nil {
+			if err := r.sendNext(ctx, to); err != nil {
 				return err
 			}
 		}
@@ -142,8 +142,8 @@ func (r *eventWriter) read(ctx context.Context, to chan<- eventChunk) error {
 	}
 }
 
-// readOn sends the next events. If it finds none for a while, it sends a heartbeat.
-func (r *eventWriter) readOn(ctx context.Context, to chan<- eventChunk) error {
+// sendNext sends the next events. If it finds none for a while, it sends a heartbeat.
+func (r *eventWriter) sendNext(ctx context.Context, to chan<- eventChunk) error {
 	var p eventChunk
 	select {
 	case p.text = <-r.free:

@@ -33,16 +33,16 @@ const (
 func (c *call) skipDamaged() {
 	if c.r.Header.Get(headerSkipDamaged) == "true" && !c.op.cacheable {
 		ctx, skipped := archive.SkipDamaged(c.ctx())
-		c.r, c.skipped = c.r.WithContext(ctx), skipped
+		c.r, c.skippedDamage = c.r.WithContext(ctx), skipped
 	}
 }
 
 // damage returns the problem that describes the files that the request has skipped, or nil.
 func (c *call) damage() *api.Problem {
-	if c.skipped == nil || c.skipped() == nil {
+	if c.skippedDamage == nil || c.skippedDamage() == nil {
 		return nil
 	}
-	p, _ := api.ProblemOf(c.skipped())
+	p, _ := api.ProblemOf(c.skippedDamage())
 	return p
 }
 

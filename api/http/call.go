@@ -29,7 +29,7 @@ type call struct {
 	query            queryValues
 	account          budget.Account    // memory of the body, and of what is decoded from it
 	identity         access.Identity   // the user whose credentials were checked; handlers run only if they are valid
-	need             access.Right      // the right that the request needs on its channel
+	requiredRight    access.Right      // the right that the request needs on its channel
 	channel          string            // "" stands for all channels
 	actor            string            // user/client, where client is the Leat-Client header or else the remote host
 	idleTimeout      time.Duration     // idle timeout for a client that neither sends nor reads
@@ -38,7 +38,7 @@ type call struct {
 	namedLog         eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
 	mayHaveCommitted bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
 	acked            *api.SettleResult // a poll's committed acks, which an error response reports too
-	skipped          func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
+	skippedDamage    func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
 }
 
 // actorFor returns the actor name, user/client, for a client or consumer name. field names the input in errors.
@@ -109,7 +109,7 @@ func (c *call) expectBody() {
 }
 
 // decode reads a JSON body into a type of package api.
-func (c *call) decode(into any) error { return c.decodeUpTo(otherBody, into) }
+func (c *call) decode(into any) error { return c.decodeUpTo(maxNonPublishBodyBytes, into) }
 
 // decodeUpTo decodes the JSON request body, and rejects one that exceeds the given size in bytes.
 func (c *call) decodeUpTo(most int64, into any) error {
@@ -150,9 +150,9 @@ func (c *call) write(status int, contentType string, data []byte) {
 	c.w.Header().Set("Content-Type", contentType)
 	c.w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	c.w.WriteHeader(status)
-	if len(data) > pieceSize { // a large write may block on the network, so it needs a deadline
+	if len(data) > chunkBytes { // a large write may block on the network, so it needs a deadline
 		control := http.NewResponseController(c.w)
-		_ = control.SetWriteDeadline(time.Now().Add(c.idleTimeout + time.Duration(len(data)/slowestReader)*time.Second))
+		_ = control.SetWriteDeadline(time.Now().Add(c.idleTimeout + time.Duration(len(data)/minReadBytesPerSecond)*time.Second))
 		defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	}
 	// A write error means that the client has disconnected, which net/http handles.

@@ -30,7 +30,7 @@ func (s *server) listChannels(c *call) error {
 	}
 	paged := len(q.given) > 0 && !q.has("asOf")
 	if q.has("asOf") && len(q.given) > 1 {
-		q.note("asOf", "must be the only parameter: the past has no pages")
+		q.addError("asOf", "must be the only parameter: the past has no pages")
 	}
 	if q.err != nil {
 		return q.err

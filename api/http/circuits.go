@@ -33,7 +33,7 @@ func (s *server) listCircuits(c *call) error {
 	}
 	if q.has("state") {
 		if filter.State = circuitStates[literal.Keyword(q.text("state"), "open", "halfOpen", "closing")]; filter.State == "" {
-			q.note("state", "must be open, halfOpen or closing")
+			q.addError("state", "must be open, halfOpen or closing")
 		}
 	}
 	if q.err != nil {
@@ -70,9 +70,9 @@ func circuitOf(q queries.Circuit) api.KeyCircuit {
 }
 
 const (
-	openSummary  = "Open a circuit breaker: dead-letter all waiting and new messages of the routing key"
-	closeSummary = "Close a circuit, and recover the dead letters of the routing key if asked to"
-	turnResponse = "The circuit is in this state now."
+	openSummary           = "Open a circuit breaker: dead-letter all waiting and new messages of the routing key"
+	closeSummary          = "Close a circuit, and recover the dead letters of the routing key if asked to"
+	circuitActionResponse = "The circuit is in this state now."
 )
 
 // A path cannot contain an empty key. So there are also routes that take the key from the query.
@@ -81,19 +81,19 @@ var circuitKey = []parameter{query[string]("routingKey", "routing key of the cir
 var (
 	openCircuitDoc = operation{
 		id: "openCircuit", summary: openSummary, query: circuitKey,
-		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](circuitActionResponse),
 	}
 	openCircuitOfDoc = operation{
 		id: "openCircuitOf", summary: openSummary,
-		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](circuitActionResponse),
 	}
 	closeCircuitDoc = operation{
 		id: "closeCircuit", summary: closeSummary, query: circuitKey,
-		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](circuitActionResponse),
 	}
 	closeCircuitOfDoc = operation{
 		id: "closeCircuitOf", summary: closeSummary,
-		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
+		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](circuitActionResponse),
 	}
 )
 

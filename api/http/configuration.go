@@ -119,7 +119,7 @@ func (s *server) respondWithPlan(c *call, apply bool) error {
 		return change.Action == api.ActionKeep && s.Access.Check(c.identity, access.Configure, change.Name) != nil
 	})
 	if apply {
-		s.changed(c)
+		s.refreshAccess(c)
 	}
 	return c.respond(http.StatusOK, plan)
 }

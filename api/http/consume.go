@@ -12,7 +12,7 @@ import (
 )
 
 var consumeDoc = operation{
-	id: "consume", summary: "Consume a queue: the broker pushes its messages over a WebSocket", socket: true, description: consumeAbout,
+	id: "consume", summary: "Consume a queue: the broker pushes its messages over a WebSocket", socket: true, description: consumeDescription,
 	query: []parameter{
 		query[int]("prefetch", "how many deliveries may be outstanding, 1 to 65535; default 100"),
 		query[string]("lease", "lease of each delivery, such as 30s; default: the lease of the queue's policy"),
@@ -31,8 +31,8 @@ var consumeDoc = operation{
 	},
 }
 
-// consumeAbout is the OpenAPI description of the consume protocol, beyond its parameters and schemas.
-var consumeAbout = "Every frame is a JSON object in a text message. The broker first sends a ConsumingFrame. After it come " +
+// consumeDescription is the OpenAPI description of the consume protocol, beyond its parameters and schemas.
+var consumeDescription = "Every frame is a JSON object in a text message. The broker first sends a ConsumingFrame. After it come " +
 	"DeliveriesFrames with messages, as many as prefetch allows, and a HeartbeatFrame after 15 s without messages. " +
 	"The response to each settlement is a SettledFrame with its id. An ErrorFrame with an id says that the settlement with this id was refused, " +
 	"or has to be repeated. An ErrorFrame without an id and without close says that the broker cannot deliver at the moment; " +
@@ -74,26 +74,26 @@ func (s *server) consume(c *call) error {
 	})
 }
 
-const relieveAbout = "The consumer may be connected to any broker. The attempts do not count. " +
+const releaseConsumerDescription = "The consumer may be connected to any broker. The attempts do not count. " +
 	"The response is not_found if the consumer has neither a connection nor messages. "
 
 var releaseConsumerDoc = operation{
 	id: "releaseConsumer", summary: "Release all messages of a consumer, so that other consumers get them",
-	description: relieveAbout + "The consumer gets no messages for 10 s, unless it acks one.",
+	description: releaseConsumerDescription + "The consumer gets no messages for 10 s, unless it acks one.",
 	bodies:      jsonBody[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
 }
 
 var disconnectConsumerDoc = operation{
 	id: "disconnectConsumer", summary: "Disconnect a consumer, and release all its messages",
-	description: relieveAbout + "A WebSocket ends with consumer_disconnected, after which clients do not reconnect. An AMQP consumer is cancelled.",
+	description: releaseConsumerDescription + "A WebSocket ends with consumer_disconnected, after which clients do not reconnect. An AMQP consumer is cancelled.",
 	bodies:      jsonBody[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
 }
 
-func (s *server) releaseConsumer(c *call) error { return s.relieve(c, false) }
+func (s *server) releaseConsumer(c *call) error { return s.releaseOrDisconnect(c, false) }
 
-func (s *server) disconnectConsumer(c *call) error { return s.relieve(c, true) }
+func (s *server) disconnectConsumer(c *call) error { return s.releaseOrDisconnect(c, true) }
 
-func (s *server) relieve(c *call, disconnect bool) error {
+func (s *server) releaseOrDisconnect(c *call, disconnect bool) error {
 	var body api.RelieveRequest
 	if err := c.decode(&body); err != nil {
 		return err

@@ -78,8 +78,8 @@ func (n *tally) addGrowth(before, now *tally) {
 
 // counter is a per-channel metric for one kind of channel. The kind is also the name of its label.
 type counter struct {
-	desc  *prometheus.Desc
-	place int
+	desc       *prometheus.Desc
+	tallyIndex int
 }
 
 func newCounter(kind, name, help string, place int) counter {
@@ -113,13 +113,13 @@ var (
 // its own label, which Prometheus would take for a counter reset. So the series adds up how much each has grown since
 // the broker started.
 type counters struct {
-	started time.Time
-	before  map[eventstore.ChannelID]tally // previous totals of the channels beyond the cardinality limit
-	others  map[string]*tally              // sums for the channels beyond the cardinality limit, by channel kind
+	started        time.Time
+	previousTotals map[eventstore.ChannelID]tally // previous totals of the channels beyond the cardinality limit
+	overflowTotals map[string]*tally              // sums for the channels beyond the cardinality limit, by channel kind
 }
 
 func newCounters() *counters {
-	return &counters{started: time.Now(), others: map[string]*tally{commands.Queue: {}, commands.Stream: {}, commands.Exchange: {}}}
+	return &counters{started: time.Now(), overflowTotals: map[string]*tally{commands.Queue: {}, commands.Stream: {}, commands.Exchange: {}}}
 }
 
 // metrics returns the Prometheus counters of the channels, which must be sorted by id.
@@ -132,13 +132,13 @@ func (k *counters) metrics(channels []queries.ChannelStatus, totals map[eventsto
 			list = now.appendMetrics(list, c.Kind, c.Name)
 			continue
 		}
-		if before, known := k.before[c.ID]; known || c.DeclaredAt.After(k.started) {
-			k.others[c.Kind].addGrowth(&before, &now)
+		if before, known := k.previousTotals[c.ID]; known || c.DeclaredAt.After(k.started) {
+			k.overflowTotals[c.Kind].addGrowth(&before, &now)
 		}
 		beyond[c.ID] = now
 	}
-	k.before = beyond
-	for kind, rest := range k.others {
+	k.previousTotals = beyond
+	for kind, rest := range k.overflowTotals {
 		if count[kind] > maxLabels {
 			list = rest.appendMetrics(list, kind, overflowLabel)
 		}
@@ -148,7 +148,7 @@ func (k *counters) metrics(channels []queries.ChannelStatus, totals map[eventsto
 
 func (n *tally) appendMetrics(list []prometheus.Metric, kind, name string) []prometheus.Metric {
 	for _, c := range countersOf[kind] {
-		list = append(list, prometheus.MustNewConstMetric(c.desc, prometheus.CounterValue, n[c.place], name))
+		list = append(list, prometheus.MustNewConstMetric(c.desc, prometheus.CounterValue, n[c.tallyIndex], name))
 	}
 	if kind != commands.Queue {
 		return list

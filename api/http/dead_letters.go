@@ -64,7 +64,7 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 		filter.ByKey = true
 	case "", "reason":
 	default:
-		q.note("by", "must be reason, errorClass or routingKey")
+		q.addError("by", "must be reason, errorClass or routingKey")
 	}
 	if q.err != nil {
 		return q.err
@@ -145,7 +145,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 		}
 		req.To = *wire.To
 	}
-	return runWithProgress(c, recovered, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
+	return runWithProgress(c, recoverResultOf, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
 		req.Progress = progress
 		return s.Commands.Recover(c.ctx(), req)
 	})
@@ -230,7 +230,7 @@ func (s *server) purgeDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	return runWithProgress(c, purgedDead, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
+	return runWithProgress(c, purgeResultOf, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
 		req.Progress = progress
 		return s.Commands.PurgeDeadLetters(c.ctx(), req)
 	})
@@ -298,18 +298,18 @@ func runWithProgress[R, T any](c *call, wire func(R) T, run func(progress func(R
 		err = json.NewEncoder(c.w).Encode(map[string]*api.Problem{"error": p})
 	}
 	if err != nil && began {
-		return fmt.Errorf("%w: %w", errBroken, err)
+		return fmt.Errorf("%w: %w", errResponseInterrupted, err)
 	}
 	return err
 }
 
-func recovered(r commands.DeadLettersResult) api.RecoverResult {
+func recoverResultOf(r commands.DeadLettersResult) api.RecoverResult {
 	return api.RecoverResult{
 		Recovered: r.Done, CircuitOpen: r.CircuitOpen, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position,
 	}
 }
 
-func purgedDead(r commands.DeadLettersResult) api.PurgeDeadLettersResult {
+func purgeResultOf(r commands.DeadLettersResult) api.PurgeDeadLettersResult {
 	return api.PurgeDeadLettersResult{
 		Purged: r.Done, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position,
 	}

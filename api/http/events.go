@@ -112,7 +112,7 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 	if id := c.r.Header.Get("Last-Event-ID"); id != "" && f == (sse{}) {
 		last, err := eventstore.ParsePosition(id)
 		if err != nil {
-			q.note("Last-Event-ID", "must be a position of the log")
+			q.addError("Last-Event-ID", "must be a position of the log")
 		}
 		filter.From = last + 1
 	}
@@ -126,9 +126,9 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 func checkFollow(q *queryValues, filter *queries.EventsFilter) {
 	switch {
 	case filter.Backwards:
-		q.note("order", "must be asc with follow=true")
+		q.addError("order", "must be asc with follow=true")
 	case !filter.Until.IsZero():
-		q.note("until", "cannot be given with follow=true")
+		q.addError("until", "cannot be given with follow=true")
 	}
 }
 
@@ -139,7 +139,7 @@ func backwards(q *queryValues) bool {
 	case text == "desc":
 		return true
 	}
-	q.note("order", "must be asc or desc")
+	q.addError("order", "must be asc or desc")
 	return false
 }
 
@@ -157,12 +157,12 @@ func kinds(q *queryValues) (list []eventstore.Kind) {
 	}
 	known, names := literal.List(kindNames()), literal.List(q.text("kind"))
 	if len(names) == 0 {
-		q.note("kind", "must not be empty")
+		q.addError("kind", "must not be empty")
 	}
 	for _, name := range names {
 		kind, err := eventstore.ParseKind(literal.Keyword(name, known...))
 		if err != nil {
-			q.note("kind", "has the unknown kind %.100q; the kinds are %s", name, kindNames())
+			q.addError("kind", "has the unknown kind %.100q; the kinds are %s", name, kindNames())
 			return nil
 		}
 		list = append(list, kind)

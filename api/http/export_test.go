@@ -24,7 +24,7 @@ func NewGauges(read func(context.Context) []prometheus.Metric) prometheus.Collec
 func Needs() map[string]access.Right {
 	needs := map[string]access.Right{}
 	for _, r := range (&server{}).routes() {
-		needs[r.method+" "+r.path] = r.need
+		needs[r.method+" "+r.path] = r.requiredRight
 	}
 	return needs
 }

@@ -31,7 +31,7 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 		if err != nil {
 			return err
 		}
-		if s.judgeFlow(c, progress, flow); flow.Outcome != api.FlowPending {
+		if s.flowOutcome(c, progress, flow); flow.Outcome != api.FlowPending {
 			return nil
 		}
 		if s.flushPoints(c.ctx(), progress.Steps); time.Now().After(deadline) { // flush auto-commits even on timeout, for the next poll
@@ -55,9 +55,9 @@ func (s *server) flushPoints(ctx context.Context, steps []queries.FlowStep) {
 	}
 }
 
-// judgeFlow decides whether a flow (a message and all that it caused) is finished, failed or pending. Messages in
+// flowOutcome decides whether a flow (a message and all that it caused) is finished, failed or pending. Messages in
 // channels that the caller may not read count, but are not named.
-func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flow) {
+func (s *server) flowOutcome(c *call, progress queries.FlowProgress, flow *api.Flow) {
 	flow.Unfinished = nil
 	hidden := map[string]bool{}
 	for _, status := range []string{queries.StepFailed, queries.StepPending, queries.StepDelayed} {
@@ -137,9 +137,9 @@ func stepSummary(step api.FlowStep) string {
 func (s *server) flowWait(q *queryValues) time.Duration {
 	wait := q.duration("wait")
 	if wait > maxPointWait {
-		q.note("wait", "must be at most %v: repeat the request while the outcome is pending", maxPointWait)
+		q.addError("wait", "must be at most %v: repeat the request while the outcome is pending", maxPointWait)
 	} else if wait > 0 && s.Commands == nil {
-		q.note("wait", "needs a broker: an archive does not change")
+		q.addError("wait", "needs a broker: an archive does not change")
 	}
 	return wait
 }

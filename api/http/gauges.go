@@ -22,10 +22,10 @@ import (
 
 // Limits on collecting gauges, so that scrapes do not slow down the database.
 const (
-	gaugesTTL     = 5 * time.Second // how long a reading is cached
-	gaugesShare   = 20              // spend at most 1/20 of the time on collecting
-	gaugesTimeout = 5 * time.Second // timeout of one reading
-	maxLabels     = 500             // how many queues, streams, points, relays, mirrors and schedules have gauges of their own
+	gaugesTTL         = 5 * time.Second // how long a reading is cached
+	gaugesPauseFactor = 20              // spend at most 1/20 of the time on collecting
+	gaugesTimeout     = 5 * time.Second // timeout of one reading
+	maxLabels         = 500             // how many queues, streams, points, relays, mirrors and schedules have gauges of their own
 )
 
 // overflowLabel is the label of all queues, streams, points, relays, mirrors or schedules beyond maxLabels. No channel can have
@@ -46,7 +46,7 @@ var queueGauges = []gauge[queries.ChannelStatus]{
 	{"queue_oldest_ready_seconds", "Time since the oldest ready message was published.", func(c *queries.ChannelStatus) float64 { return c.OldestReadyAge.Seconds() }},
 	{"queue_oldest_unacked_seconds", "Age of the oldest unsettled delivery.", func(c *queries.ChannelStatus) float64 { return c.OldestInFlightAge.Seconds() }},
 	{"queue_processing_timeout_seconds", "Processing timeout of the queue. 0: it has none.", func(c *queries.ChannelStatus) float64 { return c.ProcessingTimeout.Seconds() }},
-	{"queue_paused", "1: the queue is paused.", func(c *queries.ChannelStatus) float64 { return flag(c.Paused != "") }},
+	{"queue_paused", "1: the queue is paused.", func(c *queries.ChannelStatus) float64 { return boolToFloat(c.Paused != "") }},
 	{"queue_open_circuits", "Routing keys whose circuit breaker is not closed.", func(c *queries.ChannelStatus) float64 { return float64(c.OpenCircuits) }},
 	{"queue_consumers", "Consumers that are connected to any broker. Polls do not count.", func(c *queries.ChannelStatus) float64 { return float64(*c.Consumers) }},
 	{"queue_limit_used_ratio", "Queue utilization as a fraction of its limit. 1: full.", limitUsed},
@@ -67,8 +67,8 @@ func pointGauges(now time.Time) []gauge[eventstore.Point] {
 	return []gauge[eventstore.Point]{
 		{"stream_point_lag_messages", "Consumer lag: uncommitted messages.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
 		{"stream_point_lost_messages", "Uncommitted messages that retention has removed.", func(p *eventstore.Point) float64 { return float64(p.Lost) }},
-		{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return flag(p.Paused != "") }},
-		{"stream_point_stopped", "1: the replication point has stopped at a poison message.", func(p *eventstore.Point) float64 { return flag(hasStopped(p)) }},
+		{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return boolToFloat(p.Paused != "") }},
+		{"stream_point_stopped", "1: the replication point has stopped at a poison message.", func(p *eventstore.Point) float64 { return boolToFloat(hasStopped(p)) }},
 		{"stream_point_lag_seconds", "Age of the oldest uncommitted message.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
 		{"stream_point_unattended_seconds", "How long the replication point has had messages and no reader.", func(p *eventstore.Point) float64 { return alerts.PointUnattended(p, now).Seconds() }},
 	}
@@ -76,24 +76,24 @@ func pointGauges(now time.Time) []gauge[eventstore.Point] {
 
 var relayGauges = []gauge[queries.Relay]{
 	{"relay_lag_rows", "Relay backlog in rows, capped at 10000.", func(r *queries.Relay) float64 { return float64(r.Lag) }},
-	{"relay_failed", "1: the relay has stopped at a row that its channel refuses.", func(r *queries.Relay) float64 { return flag(r.Failure != "") }},
+	{"relay_failed", "1: the relay has stopped at a row that its channel refuses.", func(r *queries.Relay) float64 { return boolToFloat(r.Failure != "") }},
 }
 
 var mirrorGauges = []gauge[queries.Mirror]{
 	{"mirror_lag_messages", "Mirror lag, in messages or log positions.", func(m *queries.Mirror) float64 { return float64(m.Lag) }},
 	{"mirror_lag_seconds", "Age of the oldest message or event that the target lacks.", func(m *queries.Mirror) float64 { return m.Age.Seconds() }},
 	{"mirror_lost_messages", "Messages, or positions of the log, that retention removed before the target had them.", func(m *queries.Mirror) float64 { return float64(m.Lost) }},
-	{"mirror_failed", "1: the mirror cannot write to its target.", func(m *queries.Mirror) float64 { return flag(m.Failure != "") }},
+	{"mirror_failed", "1: the mirror cannot write to its target.", func(m *queries.Mirror) float64 { return boolToFloat(m.Failure != "") }},
 }
 
 var scheduleGauges = []gauge[queries.Schedule]{
-	{"schedule_failed", "1: the message that is due could not be published.", func(s *queries.Schedule) float64 { return flag(s.Failure != "") }},
+	{"schedule_failed", "1: the message that is due could not be published.", func(s *queries.Schedule) float64 { return boolToFloat(s.Failure != "") }},
 }
 
 var projectionGauges = []gauge[queries.Projection]{
 	{"projection_lag_seconds", "Projection lag: age of the first unapplied event.", func(p *queries.Projection) float64 { return p.Lag.Seconds() }},
-	{"projection_failed", "1: the projection waits at an event that it cannot apply.", func(p *queries.Projection) float64 { return flag(p.FailedPosition != nil) }},
-	{"projection_stopped", "1: an operator has stopped the projection.", func(p *queries.Projection) float64 { return flag(p.Stopped) }},
+	{"projection_failed", "1: the projection waits at an event that it cannot apply.", func(p *queries.Projection) float64 { return boolToFloat(p.FailedPosition != nil) }},
+	{"projection_stopped", "1: an operator has stopped the projection.", func(p *queries.Projection) float64 { return boolToFloat(p.Stopped) }},
 }
 
 var taskGauges = []gauge[eventstore.Task]{
@@ -109,7 +109,7 @@ var archiveGauges = []gauge[queries.Archive]{
 	{"archive_lag_seconds", "Age of the oldest event that the archive lacks.", func(a *queries.Archive) float64 { return a.Lag.Seconds() }},
 	{"archive_interval_seconds", "How long an event normally waits for the archive at most.", func(a *queries.Archive) float64 { return a.Interval.Seconds() }},
 	{"archive_pending_erasures", "Erasures that have yet to reach the archive.", func(a *queries.Archive) float64 { return float64(a.Erasures) }},
-	{"archive_failed", "1: the last run of the archiver has failed.", func(a *queries.Archive) float64 { return flag(a.Failure != "") }},
+	{"archive_failed", "1: the last run of the archiver has failed.", func(a *queries.Archive) float64 { return boolToFloat(a.Failure != "") }},
 	{"archive_damaged_files", "Files of the archive that are missing or damaged, and have not been repaired.", func(a *queries.Archive) float64 { return float64(a.DamagedFiles) }},
 }
 
@@ -126,12 +126,12 @@ var databaseGauges = []gauge[database]{
 	{"log_settled_held_seconds", "How long an open transaction has held back the settled position.", func(d *database) float64 { return heldSeconds(d, d.SettledHolder) }},
 	{"log_bytes", "Size of the log on the disk, with its indexes.", func(d *database) float64 { return float64(d.disk.LogBytes) }},
 	{"log_growth_bytes_per_second", "Log growth rate, measured over its last day or longer.", func(d *database) float64 { return float64(d.disk.LogBytesPerDay) / 86400 }},
-	{"disk_bytes", "Size of the disk of an embedded PostgreSQL, or --disk-budget.", func(d *database) float64 { return ofDisk(d, float64(d.disk.TotalBytes)) }},
-	{"disk_free_bytes", "Free bytes of leat_disk_bytes.", func(d *database) float64 { return ofDisk(d, float64(d.disk.FreeBytes)) }},
+	{"disk_bytes", "Size of the disk of an embedded PostgreSQL, or --disk-budget.", func(d *database) float64 { return ifDiskSizeKnown(d, float64(d.disk.TotalBytes)) }},
+	{"disk_free_bytes", "Free bytes of leat_disk_bytes.", func(d *database) float64 { return ifDiskSizeKnown(d, float64(d.disk.FreeBytes)) }},
 	{"disk_full_timestamp_seconds", "Forecast of when the disk fills at the log's current growth rate. +Inf: not within ten years, or not known yet.", diskFull},
-	{"disk_low", "1: the broker refuses publishes, because the disk is almost full.", func(d *database) float64 { return flag(d.disk.Low) }},
+	{"disk_low", "1: the broker refuses publishes, because the disk is almost full.", func(d *database) float64 { return boolToFloat(d.disk.Low) }},
 	{"database_horizon_held_seconds", "How long a session has held back vacuum.", func(d *database) float64 { return heldSeconds(d, d.Horizon) }},
-	{"queue_views_complete", "0: the queue views are being rebuilt from the log.", func(d *database) float64 { return flag(d.ViewsAlive) }},
+	{"queue_views_complete", "0: the queue views are being rebuilt from the log.", func(d *database) float64 { return boolToFloat(d.ViewsAlive) }},
 	{"tail_lag_bytes", "Replication lag: WAL bytes that this broker has not read yet.", func(d *database) float64 { return float64(d.tailLag) }},
 	{"brokers", "Brokers of the database that are alive.", func(d *database) float64 { return float64(len(d.Brokers)) }},
 }
@@ -143,15 +143,15 @@ func limitUsed(c *queries.ChannelStatus) float64 {
 	return *c.Full
 }
 
-func flag(on bool) float64 {
+func boolToFloat(on bool) float64 {
 	if on {
 		return 1
 	}
 	return 0
 }
 
-// ofDisk returns value, or NaN (no sample) if the disk size is unknown.
-func ofDisk(d *database, value float64) float64 {
+// ifDiskSizeKnown returns value, or NaN (no sample) if the disk size is unknown.
+func ifDiskSizeKnown(d *database, value float64) float64 {
 	if d.disk.TotalBytes == 0 {
 		return math.NaN()
 	}
@@ -160,7 +160,7 @@ func ofDisk(d *database, value float64) float64 {
 
 func diskFull(d *database) float64 {
 	if d.disk.FullAt == nil {
-		return ofDisk(d, math.Inf(1))
+		return ifDiskSizeKnown(d, math.Inf(1))
 	}
 	return float64(d.disk.FullAt.Unix())
 }
@@ -200,7 +200,7 @@ func (g *gauges) Collect(to chan<- prometheus.Metric) {
 		defer cancel()
 		g.last = g.read(ctx)
 		ended := time.Now()
-		g.next = ended.Add(max(gaugesTTL, gaugesShare*ended.Sub(began)))
+		g.next = ended.Add(max(gaugesTTL, gaugesPauseFactor*ended.Sub(began)))
 	}
 	for _, metric := range g.last {
 		to <- metric
@@ -224,7 +224,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 		return []database{{status, disk, s.Tail(status.WALEnd).LagBytes}}, err
 	}, func(*database) []string { return nil })
 	up := len(r.metrics) > 0
-	read(r, []gauge[bool]{{"database_up", "1: the broker can read its database.", func(up *bool) float64 { return flag(*up) }}}, nil,
+	read(r, []gauge[bool]{{"database_up", "1: the broker can read its database.", func(up *bool) float64 { return boolToFloat(*up) }}}, nil,
 		func() ([]bool, error) { return []bool{up}, nil }, func(*bool) []string { return nil })
 	read(r, taskGauges, []string{"task"}, func() ([]eventstore.Task, error) { return s.Tasks.List(), nil },
 		func(t *eventstore.Task) []string { return []string{t.Name} })

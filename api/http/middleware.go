@@ -25,8 +25,8 @@ type requestInfo struct {
 	method, route string
 
 	// These fields are for subscriptions that have ended.
-	end      string // why the subscription ended; "" for other requests
-	messages int64  // number of messages that were sent
+	endReason string // why the subscription ended; "" for other requests
+	messages  int64  // number of messages that were sent
 }
 
 type requestInfoKey struct{}
@@ -80,15 +80,15 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 		}
 	}
 	info := infoOf(r)
-	if !w.hijacked && info.end == "" {
+	if !w.hijacked && info.endReason == "" {
 		s.metrics.observeRequest(info, w.status, time.Since(started))
 	}
 	if w.hijacked || !s.Logger.Enabled(r.Context(), levelOf(r)) { // WebSockets are logged when they close; see logLater
 		return
 	}
 	var more []slog.Attr
-	if info.end != "" {
-		more = []slog.Attr{slog.String("end", info.end), slog.Int64("messages", info.messages)}
+	if info.endReason != "" {
+		more = []slog.Attr{slog.String("end", info.endReason), slog.Int64("messages", info.messages)}
 	}
 	s.entryOf(r, started).log(w.status, w.bytes, more...)
 }

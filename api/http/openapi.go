@@ -85,7 +85,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 		Parameters:  r.parameters(registry),
 		Responses:   map[string]*huma.Response{},
 	}
-	if r.need&access.Everyone != 0 {
+	if r.requiredRight&access.Everyone != 0 {
 		op.Security = []map[string][]string{} // an empty list overrides the global security requirement
 	}
 	if len(r.op.bodies) > 0 {
@@ -95,7 +95,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 		registry.Schema(frame, true, "") // registers the frame's schema, to which the route's description refers
 	}
 	for _, b := range r.op.bodies {
-		op.RequestBody.Content[b.contentType] = &huma.MediaType{Schema: schemaOf(registry, b.of)}
+		op.RequestBody.Content[b.contentType] = &huma.MediaType{Schema: schemaOf(registry, b.goType)}
 	}
 	for _, a := range r.op.responses {
 		status := strconv.Itoa(a.status)
@@ -105,7 +105,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 			op.Responses[status] = response
 		}
 		if a.contentType != "" {
-			response.Content[a.contentType] = &huma.MediaType{Schema: schemaOf(registry, a.of)}
+			response.Content[a.contentType] = &huma.MediaType{Schema: schemaOf(registry, a.goType)}
 		}
 	}
 	op.Responses["default"] = &huma.Response{
@@ -149,7 +149,7 @@ func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
 }
 
 func (p parameter) document(registry huma.Registry, in string) *huma.Param {
-	return &huma.Param{Name: p.name, In: in, Description: p.doc, Schema: schemaOf(registry, p.of)}
+	return &huma.Param{Name: p.name, In: in, Description: p.doc, Schema: schemaOf(registry, p.goType)}
 }
 
 // schemaOf returns the schema of a type. nil stands for any bytes.

@@ -44,7 +44,7 @@ func (s *server) getOverview(c *call) error {
 	overview.Alerts, overview.Queues = state.Firing(""), len(state.Queues)
 	backlogs, lags := longestBacklogs(state.Queues), greatestLags(state)
 	overview.Backlogs, overview.Lags = backlogs[:min(len(backlogs), overviewRows)], lags[:min(len(lags), overviewRows)]
-	overview.AlertBacklogs, overview.AlertLags = namedBy(overview.Alerts, backlogs, lags)
+	overview.AlertBacklogs, overview.AlertLags = filterByAlerts(overview.Alerts, backlogs, lags)
 	for _, b := range state.Queues {
 		overview.Ready += b.Ready
 		overview.Delayed += b.Delayed
@@ -55,8 +55,8 @@ func (s *server) getOverview(c *call) error {
 	return c.respond(http.StatusOK, overview)
 }
 
-// namedBy filters the backlogs and lags down to the queues and replication points that a firing alert refers to.
-func namedBy(firing []api.Alert, backlogs []api.Backlog, lags []api.ReaderLag) ([]api.Backlog, []api.ReaderLag) {
+// filterByAlerts filters the backlogs and lags down to the queues and replication points that a firing alert refers to.
+func filterByAlerts(firing []api.Alert, backlogs []api.Backlog, lags []api.ReaderLag) ([]api.Backlog, []api.ReaderLag) {
 	type subject struct{ queue, stream, point string }
 	named := map[subject]bool{}
 	for _, alert := range firing {

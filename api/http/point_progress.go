@@ -23,7 +23,7 @@ var waitParameters = []parameter{
 func (s *server) awaitPoint(c *call) error {
 	offset, wait := eventstore.Offset(c.query.number("minOffset")), cmp.Or(c.query.duration("wait"), 5*time.Second)
 	if wait > maxPointWait {
-		c.query.note("wait", "must be at most %v", maxPointWait)
+		c.query.addError("wait", "must be at most %v", maxPointWait)
 	}
 	if c.query.err != nil {
 		return c.query.err

@@ -40,7 +40,7 @@ func (s *server) poll(c *call) error {
 	}
 	ctx := c.ctx()
 	if request.Wait > 0 && c.identity.User != "" { // end a long poll if the user's access is revoked
-		held, release := s.Access.Hold(ctx, c.identity, c.need, c.channel)
+		held, release := s.Access.Hold(ctx, c.identity, c.requiredRight, c.channel)
 		defer release()
 		ctx = held
 	}

@@ -11,12 +11,12 @@ import (
 	"leat/eventstore"
 )
 
-// errBroken marks errors after the first part of a response was sent. The connection is closed then.
-var errBroken = errors.New("response interrupted")
+// errResponseInterrupted marks errors after the first part of a response was sent. The connection is closed then.
+var errResponseInterrupted = errors.New("response interrupted")
 
 // refuse sends an error as a problem response. All handler errors pass through it.
 func (s *server) refuse(c *call, err error) {
-	if errors.Is(err, errBroken) {
+	if errors.Is(err, errResponseInterrupted) {
 		s.Logger.WarnContext(c.ctx(), "response interrupted", "request", requestID(c.r), "error", err)
 		panic(http.ErrAbortHandler)
 	}

@@ -42,15 +42,15 @@ func projectionOf(p *queries.Projection) api.Projection {
 	return wire
 }
 
-func turnDoc(id, summary string) operation {
+func projectionActionDoc(id, summary string) operation {
 	return operation{id: id, summary: summary, bodies: optionalJSONBody[struct{}](), responses: ok[api.ProjectionResult]("The response says whether anything changed.")}
 }
 
 var (
-	stopProjectionDoc  = turnDoc("stopProjection", "Stop a projection, at all brokers, until it is started again")
-	startProjectionDoc = turnDoc("startProjection", "Start a projection that was stopped")
-	retryProjectionDoc = turnDoc("retryProjection", "Retry the event at which a projection failed")
-	skipProjectionDoc  = turnDoc("skipProjection", "Skip the event at which a projection failed")
+	stopProjectionDoc  = projectionActionDoc("stopProjection", "Stop a projection, at all brokers, until it is started again")
+	startProjectionDoc = projectionActionDoc("startProjection", "Start a projection that was stopped")
+	retryProjectionDoc = projectionActionDoc("retryProjection", "Retry the event at which a projection failed")
+	skipProjectionDoc  = projectionActionDoc("skipProjection", "Skip the event at which a projection failed")
 )
 
 var rebuildProjectionDoc = operation{

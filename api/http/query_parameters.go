@@ -20,8 +20,8 @@ type queryValues struct {
 	err   error
 }
 
-// names lists the parameters in an error message.
-func names(known []parameter) string {
+// parameterNames lists the parameters in an error message.
+func parameterNames(known []parameter) string {
 	if len(known) == 0 {
 		return "; it takes none"
 	}
@@ -43,11 +43,11 @@ func readQuery(raw string, op operation) (queryValues, error) {
 			continue
 		}
 		if i < 0 {
-			e := eventstore.NewError(eventstore.UnknownField, "is not a query parameter here%s", names(op.query))
+			e := eventstore.NewError(eventstore.UnknownField, "is not a query parameter here%s", parameterNames(op.query))
 			e.Field = name
 			return queryValues{}, e
 		}
-		if len(list) > 1 && op.query[i].of.Kind() != reflect.Slice {
+		if len(list) > 1 && op.query[i].goType.Kind() != reflect.Slice {
 			return queryValues{}, invalid(name, "is given twice")
 		}
 	}
@@ -63,7 +63,7 @@ func (v *queryValues) text(name string) string { return v.given.Get(name) }
 func (v *queryValues) filter(name string) string {
 	text := v.text(name)
 	if v.has(name) && text == "" {
-		v.note(name, "must not be empty")
+		v.addError(name, "must not be empty")
 	}
 	return text
 }
@@ -83,7 +83,7 @@ func (v *queryValues) optional(name string) *string {
 	return &text
 }
 
-func (v *queryValues) note(name, format string, args ...any) {
+func (v *queryValues) addError(name, format string, args ...any) {
 	v.err = errors.Join(v.err, invalid(name, format, args...))
 }
 
@@ -104,7 +104,7 @@ func (v *queryValues) flag(name string, otherwise bool) bool {
 	}
 	on, err := literal.Bool(cmp.Or(v.text(name), "true"))
 	if err != nil {
-		v.note(name, "%v", err)
+		v.addError(name, "%v", err)
 		return otherwise
 	}
 	return on
@@ -116,7 +116,7 @@ func (v *queryValues) number(name string) int64 {
 	}
 	n, err := literal.Int(v.text(name))
 	if err != nil {
-		v.note(name, "%v", err)
+		v.addError(name, "%v", err)
 	}
 	return n
 }
@@ -125,7 +125,7 @@ func (v *queryValues) number(name string) int64 {
 func (v *queryValues) upTo(name string, most int64) int64 {
 	n := v.number(name)
 	if v.has(name) && (n < 1 || n > most) {
-		v.note(name, "must be from 1 to %d", most)
+		v.addError(name, "must be from 1 to %d", most)
 		return 0
 	}
 	return n
@@ -138,9 +138,9 @@ func (v *queryValues) duration(name string) time.Duration {
 	}
 	d, err := literal.Duration(v.text(name))
 	if err != nil {
-		v.note(name, "%v", err)
+		v.addError(name, "%v", err)
 	} else if d <= 0 {
-		v.note(name, "must be a duration greater than 0s, such as 250ms, 5s or 1h30m")
+		v.addError(name, "must be a duration greater than 0s, such as 250ms, 5s or 1h30m")
 	}
 	return d
 }
@@ -154,7 +154,7 @@ func (v *queryValues) position(name string) eventstore.Position {
 	}
 	p, err := literal.Int(v.text(name))
 	if err != nil || p <= 0 {
-		v.note(name, "must be a position of the log: a number greater than 0")
+		v.addError(name, "must be a position of the log: a number greater than 0")
 		return 0
 	}
 	return eventstore.Position(p)
@@ -166,7 +166,7 @@ func (v *queryValues) time(name string) time.Time {
 	}
 	t, err := literal.Time(v.text(name), time.UTC)
 	if err != nil {
-		v.note(name, "%v%s", err, unescapedPlusHint(v.text(name)))
+		v.addError(name, "%v%s", err, unescapedPlusHint(v.text(name)))
 	}
 	return t
 }

@@ -25,9 +25,9 @@ const (
 type responseCache struct {
 	running singleflight.Group // concurrent identical requests share one execution
 
-	mu   sync.Mutex
-	kept map[string]*cachedResponse
-	size int
+	mu      sync.Mutex
+	entries map[string]*cachedResponse
+	size    int
 }
 
 // cachedResponse is an http.ResponseWriter that records a response for the cache.
@@ -48,7 +48,7 @@ func (a *cachedResponse) Write(data []byte) (int, error) { return a.body.Write(d
 func (s *responseCache) find(key string, age, stale time.Duration) *cachedResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if a := s.kept[key]; a != nil && time.Since(a.began) <= age+min(stale, cacheAgeFactor*a.took) {
+	if a := s.entries[key]; a != nil && time.Since(a.began) <= age+min(stale, cacheAgeFactor*a.took) {
 		return a
 	}
 	return nil
@@ -58,14 +58,14 @@ func (s *responseCache) find(key string, age, stale time.Duration) *cachedRespon
 func (s *responseCache) keep(key string, response *cachedResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.kept == nil || s.size+response.body.Len() > cacheMaxBytes {
-		s.kept, s.size = map[string]*cachedResponse{}, 0
+	if s.entries == nil || s.size+response.body.Len() > cacheMaxBytes {
+		s.entries, s.size = map[string]*cachedResponse{}, 0
 	}
-	s.kept[key] = response
+	s.entries[key] = response
 	s.size = 0
-	for key, a := range s.kept {
+	for key, a := range s.entries {
 		if time.Since(a.began) > max(cacheTTL, cacheAgeFactor*a.took) {
-			delete(s.kept, key)
+			delete(s.entries, key)
 		} else {
 			s.size += a.body.Len()
 		}
@@ -83,12 +83,12 @@ func (s *server) serveCached(c *call, run func(*call) error) error {
 		return run(c)
 	}
 	key := s.Access.Scope(c.identity) + " " + c.r.URL.EscapedPath() + "?" + c.query.given.Encode()
-	response := s.shared.find(key, age, stale)
+	response := s.responseCache.find(key, age, stale)
 	if response == nil {
 		first := false
-		made, err, _ := s.shared.running.Do(key, func() (any, error) {
+		made, err, _ := s.responseCache.running.Do(key, func() (any, error) {
 			first = true
-			return s.shared.runAndCache(key, c, run)
+			return s.responseCache.runAndCache(key, c, run)
 		})
 		switch {
 		case err != nil && !first:

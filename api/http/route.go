@@ -10,11 +10,11 @@ import (
 
 // route is a method and a path, with their handler and their description.
 type route struct {
-	method string
-	path   string // as in OpenAPI: /v1/channels/{name}
-	need   access.Right
-	run    func(*call) error
-	op     operation
+	method        string
+	path          string // as in OpenAPI: /v1/channels/{name}
+	requiredRight access.Right
+	run           func(*call) error
+	op            operation
 }
 
 // ginPath writes a path in gin's notation.
@@ -45,15 +45,15 @@ type operation struct {
 
 // parameter is a query parameter or a header.
 type parameter struct {
-	name string
-	of   reflect.Type
-	doc  string
+	name   string
+	goType reflect.Type
+	doc    string
 }
 
 // body is a request body. If its type is nil, it may have any bytes.
 type body struct {
 	contentType string
-	of          reflect.Type
+	goType      reflect.Type
 	optional    bool
 }
 
@@ -61,7 +61,7 @@ type body struct {
 type response struct {
 	status      int
 	doc         string
-	of          reflect.Type
+	goType      reflect.Type
 	contentType string
 }
 

@@ -76,21 +76,21 @@ type Config struct {
 	Delivered func(stream eventstore.ChannelID) int64
 }
 
-// otherBody is the greatest size of all bodies except those of publishes. It is enough for 10,000
+// maxNonPublishBodyBytes is the greatest size of all bodies except those of publishes. It is enough for 10,000
 // receipts of the greatest length.
-const otherBody = 1 << 20
+const maxNonPublishBodyBytes = 1 << 20
 
 type server struct {
 	Config
-	sockets     *ws.Server
-	durable     *durable.Server
-	crossOrigin *http.CrossOriginProtection
-	refusals    *refusals.Log
-	open        streamingResponses
-	shared      responseCache
-	started     time.Time
-	document    func() []byte // returns the OpenAPI document
-	metrics     *metrics
+	sockets       *ws.Server
+	durable       *durable.Server
+	crossOrigin   *http.CrossOriginProtection
+	refusals      *refusals.Log
+	open          streamingResponses
+	responseCache responseCache
+	started       time.Time
+	document      func() []byte // returns the OpenAPI document
+	metrics       *metrics
 }
 
 // Handler serves the whole API.
@@ -184,8 +184,8 @@ func (s *server) engine() *gin.Engine {
 	if s.RabbitMQ != nil {
 		engine.Any("/api/*path", gin.WrapH(s.RabbitMQ))
 	}
-	engine.NoRoute(showConsole(), s.handle(route{need: access.SignedIn, run: s.noRoute}))
-	engine.NoMethod(s.handle(route{need: access.SignedIn, run: s.noMethod}))
+	engine.NoRoute(showConsole(), s.handle(route{requiredRight: access.SignedIn, run: s.noRoute}))
+	engine.NoMethod(s.handle(route{requiredRight: access.SignedIn, run: s.noMethod}))
 	return engine
 }
 
@@ -224,11 +224,11 @@ func (s *server) handle(r route) gin.HandlerFunc {
 			err = s.serveCached(call, r.run)
 		}
 		if err != nil {
-			s.note(call, r, err)
+			s.recordDenial(call, r, err)
 		}
 		if err != nil && r.op.socket && ws.IsUpgrade(c.Request) {
 			refusal := err
-			call.need = access.Everyone
+			call.requiredRight = access.Everyone
 			err = s.session(call, func(life context.Context, done func(ws.Summary)) error {
 				return s.sockets.Refuse(life, c.Writer, c.Request, refusal, done)
 			})

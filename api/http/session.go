@@ -53,7 +53,7 @@ func (s *server) logIn(c *call) (ends time.Time, err error) {
 	if ends, err = s.Commands.BeginSession(c.ctx(), c.actor, c.identity.Session(secret)); err != nil {
 		return ends, err
 	}
-	s.changed(c)
+	s.refreshAccess(c)
 	s.setSessionCookies(c, secret.Reveal(), ends)
 	return ends, nil
 }
@@ -86,7 +86,7 @@ func (s *server) endSession(c *call) error {
 		}
 	}
 	s.setSessionCookies(c, "", time.Unix(1, 0))
-	return s.done(c)
+	return s.respondToAccessChange(c)
 }
 
 var makeTicketDoc = operation{

@@ -21,11 +21,11 @@ func (s *server) ack(c *call) error {
 	if err := c.decode(&body); err != nil {
 		return err
 	}
-	result, err := s.Commands.Ack(c.ctx(), c.settle(body.Receipts))
+	result, err := s.Commands.Ack(c.ctx(), c.settleRequest(body.Receipts))
 	if err != nil {
 		return err
 	}
-	return s.settled(c, wire.Settled(result))
+	return s.respondWithSettlement(c, wire.Settled(result))
 }
 
 var nackDoc = operation{
@@ -42,7 +42,7 @@ func (s *server) nack(c *call) error {
 		body.Action = "retry"
 	}
 	result, err := s.Commands.Nack(c.ctx(), commands.NackRequest{
-		SettleRequest: c.settle(body.Receipts),
+		SettleRequest: c.settleRequest(body.Receipts),
 		Action:        body.Action,
 		Delay:         (*time.Duration)(body.Delay),
 		Reason:        body.Reason,
@@ -52,7 +52,7 @@ func (s *server) nack(c *call) error {
 	if err != nil {
 		return err
 	}
-	return s.settled(c, wire.Settled(result))
+	return s.respondWithSettlement(c, wire.Settled(result))
 }
 
 var extendDoc = operation{
@@ -70,12 +70,12 @@ func (s *server) extend(c *call) error {
 		return err
 	}
 	result, until, err := s.Commands.Extend(c.ctx(), commands.ExtendRequest{
-		SettleRequest: c.settle(body.Receipts), Lease: lease,
+		SettleRequest: c.settleRequest(body.Receipts), Lease: lease,
 	})
 	if err != nil {
 		return err
 	}
-	return s.settled(c, wire.Extended(result, until))
+	return s.respondWithSettlement(c, wire.Extended(result, until))
 }
 
 var releaseDoc = operation{
@@ -90,14 +90,14 @@ func (s *server) release(c *call) (err error) {
 	}
 	var result commands.SettleResult
 	if body.Delay == 0 {
-		result, err = s.Messages.Release(c.ctx(), c.settle(body.Receipts))
+		result, err = s.Messages.Release(c.ctx(), c.settleRequest(body.Receipts))
 	} else {
-		result, err = s.Commands.Snooze(c.ctx(), c.settle(body.Receipts), time.Duration(body.Delay))
+		result, err = s.Commands.Snooze(c.ctx(), c.settleRequest(body.Receipts), time.Duration(body.Delay))
 	}
 	if err != nil {
 		return err
 	}
-	return s.settled(c, wire.Settled(result))
+	return s.respondWithSettlement(c, wire.Settled(result))
 }
 
 var purgeDoc = operation{
@@ -117,8 +117,8 @@ func (s *server) purge(c *call) error {
 	return c.respond(http.StatusOK, api.PurgeResult{Purged: purged})
 }
 
-// settled responds with the result of a settlement, and logs rejected receipts.
-func (s *server) settled(c *call, result api.SettleResult) error {
+// respondWithSettlement responds with the result of a settlement, and logs rejected receipts.
+func (s *server) respondWithSettlement(c *call, result api.SettleResult) error {
 	s.refusedReceipts(c, result.Failed)
 	return c.respond(http.StatusOK, result)
 }
@@ -129,6 +129,6 @@ func (s *server) refusedReceipts(c *call, failed []api.FailedReceipt) {
 	}
 }
 
-func (c *call) settle(receipts []string) commands.SettleRequest {
+func (c *call) settleRequest(receipts []string) commands.SettleRequest {
 	return commands.SettleRequest{Queue: c.name(), Actor: c.actor, Receipts: receipts}
 }

@@ -26,7 +26,7 @@ func (s *server) awaitMinPosition(c *call, projection string) (eventstore.Positi
 	q := &c.query
 	at, timeout := q.position("minPosition"), q.duration("wait")
 	if timeout > maxArrival {
-		q.note("wait", "must be at most 1m")
+		q.addError("wait", "must be at most 1m")
 	}
 	if q.err != nil {
 		return 0, q.err

@@ -49,19 +49,19 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	}
 	c.w.WriteHeader(http.StatusOK)
 
-	w := lineWriter{c: c, control: control, timeout: s.Stuck}
+	w := lineWriter{call: c, control: control, timeout: s.Stuck}
 	err = w.write(ctx, f.begin(nil, at, s.LogID))
 	for err == nil {
 		err = w.next(ctx, f, subscription, s.Heartbeat)
 	}
 	info := infoOf(c.r)
-	info.messages, info.end = w.messages, clientClosed
+	info.messages, info.endReason = w.messages, clientClosed
 	if err = endCause(ctx, err); w.broken || errors.Is(err, context.Canceled) {
 		return nil
 	}
 	// The status was sent already, so the problem comes after the messages.
 	p, _ := s.problem(c, err)
-	info.end = string(p.Code)
+	info.endReason = string(p.Code)
 	_ = w.write(ctx, f.end(nil, p))
 	return nil
 }
@@ -79,7 +79,7 @@ func endCause(ctx context.Context, err error) error {
 
 // lineWriter writes a streaming response in chunks, each with its own deadline.
 type lineWriter struct {
-	c        *call
+	call     *call
 	control  *http.ResponseController
 	timeout  time.Duration
 	buffer   []byte
@@ -87,11 +87,11 @@ type lineWriter struct {
 	broken   bool
 }
 
-// pieceSize is the approximate size of a response chunk in bytes.
-const pieceSize = 256 << 10
+// chunkBytes is the approximate size of a response chunk in bytes.
+const chunkBytes = 256 << 10
 
-// slowestReader is the minimum throughput, in bytes per second, at which a client must read large chunks.
-const slowestReader = 64 << 10
+// minReadBytesPerSecond is the minimum throughput, in bytes per second, at which a client must read large chunks.
+const minReadBytesPerSecond = 64 << 10
 
 // next writes the next messages of a subscription, or a heartbeat.
 func (w *lineWriter) next(ctx context.Context, f framing, from api.Subscription, heartbeat time.Duration) error {
@@ -108,7 +108,7 @@ func (w *lineWriter) next(ctx context.Context, f framing, from api.Subscription,
 		if batch.Leases != nil {
 			lease = batch.Leases[i]
 		}
-		if out = f.message(out, m, lease); len(out) >= pieceSize {
+		if out = f.message(out, m, lease); len(out) >= chunkBytes {
 			if err := w.put(ctx, out); err != nil {
 				return err
 			}
@@ -119,7 +119,7 @@ func (w *lineWriter) next(ctx context.Context, f framing, from api.Subscription,
 		return err
 	}
 	w.messages += int64(len(batch.Messages))
-	if w.buffer = out; cap(out) > 2*pieceSize || len(batch.Messages) == 0 {
+	if w.buffer = out; cap(out) > 2*chunkBytes || len(batch.Messages) == 0 {
 		w.buffer = nil // an idle subscriber needs no memory for a buffer
 	}
 	return nil
@@ -138,14 +138,14 @@ func (w *lineWriter) write(ctx context.Context, data []byte) error {
 }
 
 func (w *lineWriter) put(ctx context.Context, data []byte) error {
-	timeout := w.timeout + time.Duration(len(data)/slowestReader)*time.Second
+	timeout := w.timeout + time.Duration(len(data)/minReadBytesPerSecond)*time.Second
 	err := w.control.SetWriteDeadline(time.Now().Add(timeout))
 	// If the response is being shut down, restore the short write deadline, which the call above may have overwritten.
 	if err == nil && ctx.Err() != nil {
 		err = w.control.SetWriteDeadline(time.Now().Add(endTimeout))
 	}
 	if err == nil {
-		_, err = w.c.w.Write(data)
+		_, err = w.call.w.Write(data)
 	}
 	w.broken = err != nil
 	return err
@@ -155,8 +155,8 @@ func (w *lineWriter) put(ctx context.Context, data []byte) error {
 type streamingResponses struct {
 	mu      sync.Mutex
 	stopped bool
-	last    int
-	ends    map[int]func()
+	lastID  int
+	cancels map[int]func()
 }
 
 var errShuttingDown = eventstore.NewError(eventstore.ShuttingDown, "The broker stops; connect again.")
@@ -170,12 +170,12 @@ func (o *streamingResponses) context(parent context.Context, hurry func()) (ctx 
 	if o.stopped {
 		cancel(errShuttingDown)
 	}
-	o.last++
-	id := o.last
-	if o.ends == nil {
-		o.ends = map[int]func(){}
+	o.lastID++
+	id := o.lastID
+	if o.cancels == nil {
+		o.cancels = map[int]func(){}
 	}
-	o.ends[id] = func() {
+	o.cancels[id] = func() {
 		cancel(errShuttingDown)
 		hurry()
 	}
@@ -183,7 +183,7 @@ func (o *streamingResponses) context(parent context.Context, hurry func()) (ctx 
 		cancel(nil)
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		delete(o.ends, id)
+		delete(o.cancels, id)
 	}
 }
 
@@ -192,7 +192,7 @@ func (o *streamingResponses) stop() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.stopped = true
-	for _, end := range o.ends {
+	for _, end := range o.cancels {
 		end()
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 var subscribeDoc = operation{
 	id: "subscribe", summary: "Subscribe to a stream over a WebSocket, or as Server-Sent Events or NDJSON", socket: true,
-	description: subscribeAbout,
+	description: subscribeDescription,
 	query: []parameter{
 		query[string]("from", "where to begin: earliest, latest (the default: messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest"),
 		query[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),
@@ -44,8 +44,8 @@ var subscribeDoc = operation{
 	},
 }
 
-// subscribeAbout is the OpenAPI description of the subscribe protocol, beyond its parameters and schemas.
-var subscribeAbout = "With Upgrade: websocket, the response is a WebSocket. Every frame is a JSON object in a text message. " +
+// subscribeDescription is the OpenAPI description of the subscribe protocol, beyond its parameters and schemas.
+var subscribeDescription = "With Upgrade: websocket, the response is a WebSocket. Every frame is a JSON object in a text message. " +
 	"The broker first sends a SubscribedFrame, and then MessagesFrames. It sends a HeartbeatFrame after 15 s without messages, and 1 s after " +
 	"messages that do not match key. A CommittedFrame confirms commits, an AssignedFrame tells a member of a group its new partitions, and an " +
 	"ErrorFrame reports a problem. The client sends AckFrame and CommitFrame, and may send HeartbeatFrame. After an AutoCommitFrame, its acks count as commits. " +
@@ -85,7 +85,7 @@ func (s *server) subscribe(c *call) error {
 		if err := s.allow(c, access.Consume, request.Stream); err != nil {
 			return err
 		}
-		c.need = access.Consume
+		c.requiredRight = access.Consume
 	}
 	if ws.IsUpgrade(c.r) {
 		return s.session(c, func(life context.Context, done func(ws.Summary)) error {
@@ -133,7 +133,7 @@ func (s *server) headOfSubscribe(c *call, f framing, request eventstore.Subscrib
 // is revoked.
 func (s *server) session(c *call, serve func(life context.Context, done func(ws.Summary)) error) error {
 	log := s.logLater(c.r)
-	life, release := s.Access.Hold(context.Background(), c.identity, c.need, c.channel)
+	life, release := s.Access.Hold(context.Background(), c.identity, c.requiredRight, c.channel)
 	err := serve(life, func(summary ws.Summary) {
 		release()
 		end := summary.Reason
@@ -172,16 +172,16 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 		q.refuse("key", err)
 	}
 	if !eventstore.IsLabel(request.Member) {
-		q.note("member", eventstore.LabelRule)
+		q.addError("member", eventstore.LabelRule)
 	}
 	if reader := q.filter("reader"); reader != "" {
 		if err := request.Reader.UnmarshalText([]byte(reader)); err != nil {
-			q.note("reader", "%v", err)
+			q.addError("reader", "%v", err)
 		}
 	}
 	for _, name := range []string{"partitions", "member", "reader"} {
 		if q.has(name) && request.Point == "" {
-			q.note(name, "needs a point")
+			q.addError(name, "needs a point")
 		}
 	}
 	start, err := startOf(q.filter("from"), q.position("epoch"))

@@ -66,7 +66,7 @@ func (s *server) createUser(c *call) error {
 	if err != nil {
 		return err
 	}
-	s.changed(c)
+	s.refreshAccess(c)
 	// Build the response without another query, which could fail: this is the only chance to return the token.
 	return c.respond(http.StatusCreated, api.User{
 		Name: wire.Name, Role: cmp.Or(wire.Role, commands.RoleApplication), Password: wire.Password != "",
@@ -74,9 +74,9 @@ func (s *server) createUser(c *call) error {
 	})
 }
 
-// changed makes a change to users or tokens take effect on this broker immediately. If that fails, it takes effect at
+// refreshAccess makes a change to users or tokens take effect on this broker immediately. If that fails, it takes effect at
 // the next refresh, as on other brokers.
-func (s *server) changed(c *call) {
+func (s *server) refreshAccess(c *call) {
 	if err := s.Access.Refresh(c.ctx()); err != nil {
 		s.Logger.WarnContext(c.ctx(), "read users and tokens after a change", "request", requestID(c.r), "error", err)
 	}
@@ -113,7 +113,7 @@ func (s *server) alterUser(c *call) error {
 	if err := s.Commands.AlterUser(c.ctx(), c.actor, c.param("user"), patch); err != nil {
 		return err
 	}
-	s.changed(c)
+	s.refreshAccess(c)
 	c.mayHaveCommitted = true
 	return s.getUser(c)
 }
@@ -127,12 +127,12 @@ func (s *server) deleteUser(c *call) error {
 	if err := s.Commands.DeleteUser(c.ctx(), c.actor, c.param("user")); err != nil {
 		return err
 	}
-	return s.done(c)
+	return s.respondToAccessChange(c)
 }
 
-// done sends the empty response to a change of users or tokens.
-func (s *server) done(c *call) error {
-	s.changed(c)
+// respondToAccessChange sends the empty response to a change of users or tokens.
+func (s *server) respondToAccessChange(c *call) error {
+	s.refreshAccess(c)
 	c.w.WriteHeader(http.StatusNoContent)
 	return nil
 }
@@ -154,7 +154,7 @@ func (s *server) createToken(c *call) error {
 	if err != nil {
 		return err
 	}
-	s.changed(c)
+	s.refreshAccess(c)
 	return c.respond(http.StatusCreated, api.Token{
 		ID: secret.ID, User: spec.User, Label: spec.Label, CreatedAt: created.UTC(), ExpiresAt: utc(expires), Token: secret.Reveal(),
 	})
@@ -194,5 +194,5 @@ func (s *server) revokeToken(c *call) error {
 	if err := s.Commands.RevokeToken(c.ctx(), c.actor, c.param("token")); err != nil {
 		return err
 	}
-	return s.done(c)
+	return s.respondToAccessChange(c)
 }

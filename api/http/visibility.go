@@ -47,9 +47,9 @@ func (s *server) visibleEvents(c *call, events []queries.Event) []queries.Event 
 	return events
 }
 
-// neutralLabels are the metric labels that reveal no user-chosen names. A point's visibility is decided by its stream
+// publicLabels are the metric labels that reveal no user-chosen names. A point's visibility is decided by its stream
 // label.
-var neutralLabels = []string{"action", "method", "point", "projection", "reason", "route", "state", "status", "task", "version", "work"}
+var publicLabels = []string{"action", "method", "point", "projection", "reason", "route", "state", "status", "task", "version", "work"}
 
 // vhostsOf returns the virtual host that each channel records, or "".
 func vhostsOf(channels []queries.ChannelStatus) map[string]string {
@@ -62,7 +62,7 @@ func vhostsOf(channels []queries.ChannelStatus) map[string]string {
 	return vhosts
 }
 
-// visibleMetrics keeps the series whose labels are all in neutralLabels or name a channel that the caller can see. That
+// visibleMetrics keeps the series whose labels are all in publicLabels or name a channel that the caller can see. That
 // excludes relays, mirrors and schedules, whose labels do not identify their channel.
 func (s *server) visibleMetrics(c *call, families []*dto.MetricFamily) []*dto.MetricFamily {
 	vhosts := *cmp.Or(s.metrics.vhosts.Load(), new(map[string]string))
@@ -74,7 +74,7 @@ func (s *server) visibleMetrics(c *call, families []*dto.MetricFamily) []*dto.Me
 			}
 			return label.GetValue() == overflowLabel || !s.may(c, access.OnChannel, label.GetValue())
 		default:
-			return !slices.Contains(neutralLabels, label.GetName())
+			return !slices.Contains(publicLabels, label.GetName())
 		}
 	}
 	return slices.DeleteFunc(families, func(f *dto.MetricFamily) bool {

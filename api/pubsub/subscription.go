@@ -35,20 +35,20 @@ func (s *subscription) run(ctx context.Context, partitions int) error {
 	return s.consume(ctx)
 }
 
-func (s *subscription) begun() { s.once.Do(func() { close(s.ready) }) }
+func (s *subscription) markReady() { s.once.Do(func() { close(s.ready) }) }
 
-func (s *subscription) lost(err error, retryIn time.Duration) {
+func (s *subscription) logDisconnect(err error, retryIn time.Duration) {
 	s.logger.Info("the connection is lost, and tried again", watermill.LogFields{"err": err, "in": retryIn})
 }
 
 // report logs that the subscription ended unexpectedly.
 func (s *subscription) report(err error) {
-	if err != nil && !s.ending() {
+	if err != nil && !s.isStopping() {
 		s.logger.Error("the subscription has ended", err, nil)
 	}
 }
 
-func (s *subscription) ending() bool {
+func (s *subscription) isStopping() bool {
 	select {
 	case <-s.running:
 		return true
@@ -66,13 +66,13 @@ func (s *subscription) consume(ctx context.Context) error {
 	}
 	return s.subscriber.leat.Consume(ctx, queue, client.ConsumeConfig{
 		Concurrency: config.Concurrency, Prefetch: config.Prefetch, Grace: config.CloseTimeout, FailFast: true,
-		OnConsuming: func(api.ConsumingFrame) { s.begun() }, OnLost: s.lost,
+		OnConsuming: func(api.ConsumingFrame) { s.markReady() }, OnLost: s.logDisconnect,
 		Logger: slog.New(slog.DiscardHandler), // silenced, because Watermill already logs handler failures
 	}, func(ctx context.Context, d api.Delivery) error {
 		if d.PublishedTo != "" {
 			ctx = context.WithValue(ctx, copiedToKey{}, queue)
 		}
-		acked, err := s.offer(ctx, Received{
+		acked, err := s.deliver(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,
 			OriginMessageID: d.OriginMessageID, PublishedAt: d.PublishedAt, Attempt: d.Attempt, Priority: d.Priority, Log: d.Log,
 		})
@@ -97,14 +97,14 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 	return s.subscriber.leat.Subscribe(ctx, s.topic, client.SubscribeConfig{
 		From: config.From, Point: config.Group, Partitions: partitions, Concurrency: config.Concurrency,
 		Grace: config.CloseTimeout, FailFast: true,
-		OnSubscribed: func(api.SubscribedFrame) { s.begun() }, OnLost: s.lost,
+		OnSubscribed: func(api.SubscribedFrame) { s.markReady() }, OnLost: s.logDisconnect,
 	}, func(ctx context.Context, m client.Message) error {
 		received := Received{
 			Topic: s.topic, RoutingKey: m.RoutingKey, Content: m.Content, MessageID: m.MessageID, CausedBy: m.CausedBy,
 			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()), Log: m.Log,
 		}
 		for {
-			acked, err := s.offer(ctx, received)
+			acked, err := s.deliver(ctx, received)
 			switch {
 			case errors.Is(err, errNoResponse):
 				return context.Canceled // the message counts as not handled and is redelivered
@@ -121,9 +121,9 @@ var (
 	errNoResponse = errors.New("neither acked nor nacked")
 )
 
-// offer delivers a message and waits for its ack or nack. The message's context is canceled once that arrives, or
+// deliver delivers a message and waits for its ack or nack. The message's context is canceled once that arrives, or
 // earlier if ctx or the context passed to Subscribe ends.
-func (s *subscription) offer(ctx context.Context, received Received) (acked bool, err error) {
+func (s *subscription) deliver(ctx context.Context, received Received) (acked bool, err error) {
 	msg, err := s.subscriber.config.Unmarshaler.Unmarshal(received)
 	if err != nil {
 		return false, err
@@ -131,7 +131,7 @@ func (s *subscription) offer(ctx context.Context, received Received) (acked bool
 	mine, cancel := context.WithCancel(context.WithValue(ctx, receivedKey{}, received))
 	defer cancel()
 	msg.SetContext(mine)
-	if s.ending() {
+	if s.isStopping() {
 		return false, errNoResponse
 	}
 	select {

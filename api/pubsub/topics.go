@@ -125,7 +125,7 @@ func declare(ctx context.Context, leat *client.Client, name string, spec api.Cha
 		if channel.Kind != spec.Kind {
 			return &api.Problem{
 				Type: "urn:leat:problem:" + string(domain.ChannelConflict), Code: domain.ChannelConflict,
-				Detail: fmt.Sprintf("%s is not %s but %s.", name, article(spec.Kind), article(channel.Kind)),
+				Detail: fmt.Sprintf("%s is not %s but %s.", name, withArticle(spec.Kind), withArticle(channel.Kind)),
 			}
 		}
 		return nil
@@ -136,7 +136,7 @@ func declare(ctx context.Context, leat *client.Client, name string, spec api.Cha
 	return nil
 }
 
-func article(kind string) string {
+func withArticle(kind string) string {
 	if kind == "exchange" {
 		return "an " + kind
 	}

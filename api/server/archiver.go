@@ -77,8 +77,8 @@ type archiver struct {
 	logger           *slog.Logger
 	pollInterval     time.Duration // polling interval
 
-	ranAt time.Time
-	last  queries.Archive // state at the previous poll
+	ranAt     time.Time
+	lastState queries.Archive // state at the previous poll
 
 	// failure is the error of the last archiver run. Retries back off, because each has to list the whole archive.
 	failure error
@@ -104,10 +104,10 @@ func (a *archiver) run(ctx context.Context) error {
 		a.logger.Warn("the archive has changed for all brokers: the former one gets no more events or erasures", "former", a.previousLocation, "archive", a.location)
 		a.previousLocation = ""
 	}
-	if a.last.NeedsTakeover && !state.NeedsTakeover || state.LastErasureEnd > a.last.LastErasureEnd { // skip the backoff after a takeover or an erasure: an operator is waiting
+	if a.lastState.NeedsTakeover && !state.NeedsTakeover || state.LastErasureEnd > a.lastState.LastErasureEnd { // skip the backoff after a takeover or an erasure: an operator is waiting
 		a.retryAt = time.Time{}
 	}
-	a.last = *state
+	a.lastState = *state
 	due := state.Due || a.previousLocation != "" || state.DamagedFiles > 0 && time.Since(a.ranAt) > min(damageInterval, 10*state.Interval)
 	if !due {
 		a.failure, a.pause = nil, 0
@@ -133,9 +133,9 @@ func opaqueArchiveError(err error) error {
 	return errors.New(err.Error())
 }
 
-// archive reports the state of continuous archiving, if it is on.
-func (d *doctor) archive() {
-	if a := d.state.Status.Archive; a != nil && !d.alerted("archive") {
+// checkArchive reports the state of continuous archiving, if it is on.
+func (d *doctor) checkArchive() {
+	if a := d.state.Status.Archive; a != nil && !d.reportAlerts("archive") {
 		d.ok("archive", "%s has the log up to position %d, lag %s", a.Location, a.To, a.Lag.Round(time.Second))
 	}
 }

@@ -20,14 +20,14 @@ type certificates struct {
 	logger *slog.Logger
 
 	mu             sync.Mutex
-	loadedVersions [3]version // versions of the files when they were last read
+	loadedVersions [3]fileVersion // versions of the files when they were last read
 	current        *tls.Config
 }
 
-// version detects file changes by modification time and size. A half-written file can have the same time as the
+// fileVersion detects file changes by modification time and size. A half-written file can have the same time as the
 // complete one, but not the same size.
-type version struct {
-	changed time.Time
+type fileVersion struct {
+	modTime time.Time
 	size    int64
 }
 
@@ -69,10 +69,10 @@ func (c *certificates) latest() *tls.Config {
 	return fresh
 }
 
-func (c *certificates) versions() (list [3]version) {
+func (c *certificates) versions() (list [3]fileVersion) {
 	for i, file := range c.files {
 		if info, err := os.Stat(file); err == nil {
-			list[i] = version{info.ModTime(), info.Size()}
+			list[i] = fileVersion{info.ModTime(), info.Size()}
 		}
 	}
 	return list

@@ -113,7 +113,7 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger) (resu
 // migrateIf brings the schema to the version of this binary. When it upgrades an existing database, it runs the
 // optional check function against the new schema, and rolls the upgrade back if that fails.
 func migrateIf(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(context.Context, pgx.Tx) error) (result migrations.Result, err error) {
-	err = untilUnused(ctx, pool, logger, func() (err error) {
+	err = retryWhileInUse(ctx, pool, logger, func() (err error) {
 		result, err = migrations.UpgradeIf(ctx, pool, logger, check, Functions()...)
 		return err
 	})
@@ -131,9 +131,9 @@ func migrateIf(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, che
 	return result, nil
 }
 
-// untilUnused tries to migrate until no transaction uses the tables. It logs the
+// retryWhileInUse tries to migrate until no transaction uses the tables. It logs the
 // transaction that it waits for. Other transactions continue between two tries.
-func untilUnused(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, migrate func() error) error {
+func retryWhileInUse(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, migrate func() error) error {
 	busy := func(err error) bool {
 		return errors.Is(eventstore.FromPg(err), &eventstore.Error{Code: eventstore.Busy})
 	}

@@ -56,7 +56,7 @@ func TestMigrationWaitsForAReader(t *testing.T) {
 
 	log, done := make(lines, 100), make(chan error, 1)
 	go func() {
-		done <- untilUnused(t.Context(), pool, slog.New(slog.NewTextHandler(log, nil)), func() error {
+		done <- retryWhileInUse(t.Context(), pool, slog.New(slog.NewTextHandler(log, nil)), func() error {
 			return pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) error {
 				_, err := tx.Exec(t.Context(), `set local lock_timeout = '1s'; lock table leat.events in access exclusive mode`)
 				return err

@@ -39,10 +39,10 @@ type doctor struct {
 
 	retained *eventstore.Retention // the broker's retention settings; nil if unknown
 
-	role     string // database role of the session
-	state    alerts.State
-	observed bool // whether the input of the alert rules could be read
-	checks   []api.Check
+	role          string // database role of the session
+	state         alerts.State
+	hasAlertState bool // whether the input of the alert rules could be read
+	checks        []api.Check
 }
 
 // Examine runs the diagnostic checks on a database. It needs no broker.
@@ -58,21 +58,21 @@ func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 // examine runs the checks, and stops early at a problem that would only cause follow-up errors. Problems should be
 // fixed in the order of the result.
 func (d doctor) examine(ctx context.Context) api.Examination {
-	if d.connection(ctx) && d.schema(ctx) {
+	if d.checkConnection(ctx) && d.checkSchema(ctx) {
 		d.observe(ctx)
-		d.database(ctx)
-		d.hosting(ctx)
-		d.queueViews(ctx)
-		d.consumers()
-		d.flows(ctx)
-		d.space(ctx)
-		d.memory(ctx)
-		d.retention(ctx)
-		d.takeover()
-		d.archive()
-		d.evidence(ctx)
-		d.standby(ctx)
-		d.maintenance()
+		d.checkDatabase(ctx)
+		d.checkHosting(ctx)
+		d.checkQueueViews(ctx)
+		d.checkConsumers()
+		d.checkFlows(ctx)
+		d.checkDiskSpace(ctx)
+		d.checkMemory(ctx)
+		d.checkRetention(ctx)
+		d.checkTakeover()
+		d.checkArchive()
+		d.checkEvidence(ctx)
+		d.checkStandby(ctx)
+		d.checkMaintenance()
 	}
 	return api.Examination{OK: !slices.ContainsFunc(d.checks, func(c api.Check) bool { return !c.OK }), Checks: d.checks}
 }
@@ -81,7 +81,7 @@ func (d *doctor) ok(name, format string, args ...any) {
 	d.checks = append(d.checks, api.Check{Name: name, OK: true, Detail: fmt.Sprintf(format, args...)})
 }
 
-func (d *doctor) wrong(name, mend, format string, args ...any) {
+func (d *doctor) fail(name, mend, format string, args ...any) {
 	d.checks = append(d.checks, api.Check{Name: name, Detail: fmt.Sprintf(format, args...), Mend: mend})
 }
 
@@ -92,8 +92,8 @@ select current_setting('server_version'),
        current_user,
        clock_timestamp()`
 
-// connection checks whether the server is a standby or behind a transaction pooler, and measures clock skew.
-func (d *doctor) connection(ctx context.Context) bool {
+// checkConnection checks whether the server is a standby or behind a transaction pooler, and measures clock skew.
+func (d *doctor) checkConnection(ctx context.Context) bool {
 	var (
 		version string
 		standby bool
@@ -110,10 +110,10 @@ func (d *doctor) connection(ctx context.Context) bool {
 	after := time.Now()
 	switch {
 	case err != nil:
-		d.wrong("connection", "", "transactions fail, as behind PgBouncer without pool_mode = transaction: %v", err)
+		d.fail("connection", "", "transactions fail, as behind PgBouncer without pool_mode = transaction: %v", err)
 		return false
 	case standby:
-		d.wrong("connection", "", "the server is a standby, where nothing can be written: use the URL of its primary, or promote it if that is gone")
+		d.fail("connection", "", "the server is a standby, where nothing can be written: use the URL of its primary, or promote it if that is gone")
 		return false
 	case pooled:
 		d.ok("connection", "PostgreSQL %s, through a transaction pooler: brokers also need --direct-url", version)
@@ -121,7 +121,7 @@ func (d *doctor) connection(ctx context.Context) bool {
 		d.ok("connection", "PostgreSQL %s", version)
 	}
 	if off := max(before.Sub(now), now.Sub(after)); off > clockSlack {
-		d.wrong("clock", "", "the clock of this machine and that of PostgreSQL differ by %s: times that clients send, such as deliverAt, mean another moment. "+
+		d.fail("clock", "", "the clock of this machine and that of PostgreSQL differ by %s: times that clients send, such as deliverAt, mean another moment. "+
 			"Synchronize both by NTP", off.Round(time.Millisecond))
 	} else {
 		d.ok("clock", "")
@@ -129,8 +129,8 @@ func (d *doctor) connection(ctx context.Context) bool {
 	return true
 }
 
-// schema checks that the PostgreSQL server and the schema version are compatible with this binary.
-func (d *doctor) schema(ctx context.Context) bool {
+// checkSchema checks that the PostgreSQL server and the schema version are compatible with this binary.
+func (d *doctor) checkSchema(ctx context.Context) bool {
 	state, err := migrations.Inspect(ctx, d.pool, Functions()...)
 	prefix, shared, failed := migrations.RolePrefix(ctx, d.pool)
 	err = cmp.Or(err, failed)
@@ -139,21 +139,21 @@ func (d *doctor) schema(ctx context.Context) bool {
 	refused, _ := errors.AsType[*pgconn.PgError](err)
 	switch {
 	case refused != nil && refused.Code == "42501":
-		d.wrong("rights", "grant "+prefix+"_broker to "+pgx.Identifier{d.role}.Sanitize(), "the role %s may not use Leat: %s", d.role, refused.Message)
+		d.fail("rights", "grant "+prefix+"_broker to "+pgx.Identifier{d.role}.Sanitize(), "the role %s may not use Leat: %s", d.role, refused.Message)
 	case tooNew:
-		d.wrong("schema", "", "%v", newer)
+		d.fail("schema", "", "%v", newer)
 	case notOwner:
-		d.wrong("schema", "leat migrate", "%v", owner)
+		d.fail("schema", "leat migrate", "%v", owner)
 	case err != nil:
-		d.wrong("schema", "", "%v", err)
+		d.fail("schema", "", "%v", err)
 	case state.From != state.To:
-		d.wrong("schema", "leat migrate", "the schema has version %d, and this leat needs %d", state.From, state.To)
+		d.fail("schema", "leat migrate", "the schema has version %d, and this leat needs %d", state.From, state.To)
 	case state.Functions:
-		d.wrong("schema", "leat migrate", "the SQL functions are those of another leat")
+		d.fail("schema", "leat migrate", "the SQL functions are those of another leat")
 	case state.Rights:
-		d.wrong("schema", "leat migrate", "some roles of Leat lack rights, as after a restore with --no-acl: their members are refused")
+		d.fail("schema", "leat migrate", "some roles of Leat lack rights, as after a restore with --no-acl: their members are refused")
 	case len(state.Missing) > 0:
-		d.wrong("schema", state.CreateRoles(), "some roles of Leat are missing, and this role may not create them: no other role can get their rights")
+		d.fail("schema", state.CreateRoles(), "some roles of Leat are missing, and this role may not create them: no other role can get their rights")
 	case len(shared) > 0:
 		d.ok("schema", "version %d; members of the roles %s_* can also use the database %s, until leat migrate --role-prefix separates them", state.To, prefix, shared[0])
 	default:
@@ -162,9 +162,9 @@ func (d *doctor) schema(ctx context.Context) bool {
 	return err == nil && state.From == state.To
 }
 
-// queueViews checks that the queue read models do not need a rebuild, and compares a sample of them with the log. A
+// checkQueueViews checks that the queue read models do not need a rebuild, and compares a sample of them with the log. A
 // full comparison is left to leat verify, because the console runs these checks repeatedly.
-func (d *doctor) queueViews(ctx context.Context) {
+func (d *doctor) checkQueueViews(ctx context.Context) {
 	alive, err := d.views.Alive(ctx)
 	var sample projections.Sample
 	if alive {
@@ -172,28 +172,28 @@ func (d *doctor) queueViews(ctx context.Context) {
 	}
 	switch {
 	case err != nil:
-		d.wrong("views", "", "the queue views cannot be compared with the log: %v", err)
+		d.fail("views", "", "the queue views cannot be compared with the log: %v", err)
 	case !alive:
-		d.wrong("views", "leat rebuild", "the queue views are lost, as after an interrupted rebuild: polls and acks fail until a broker has rebuilt them")
+		d.fail("views", "leat rebuild", "the queue views are lost, as after an interrupted rebuild: polls and acks fail until a broker has rebuilt them")
 	case sample.Different != 0:
-		d.wrong("views", "leat rebuild", "the queue views differ from the log at message %d, so consumers get wrong messages; "+
+		d.fail("views", "leat rebuild", "the queue views differ from the log at message %d, so consumers get wrong messages; "+
 			"leat verify shows all differences", sample.Different)
 	default:
 		d.ok("views", "sampled messages that agree with the log: %d; leat verify compares everything", sample.Messages)
 	}
 }
 
-// space checks the free disk space, if the broker can measure it.
-func (d *doctor) space(ctx context.Context) {
+// checkDiskSpace checks the free disk space, if the broker can measure it.
+func (d *doctor) checkDiskSpace(ctx context.Context) {
 	state, err := d.disk.State(ctx)
 	full := d.store.CheckDisk(ctx)
 	d.state.Disk = state
 	switch {
 	case full != nil:
-		d.wrong("disk", alerts.MoreSpace, "PostgreSQL cannot write a file: %v", full)
+		d.fail("disk", alerts.MoreSpace, "PostgreSQL cannot write a file: %v", full)
 	case err != nil:
-		d.wrong("disk", "", "the size of the log cannot be read: %v", err)
-	case !d.alerted("disk"):
+		d.fail("disk", "", "the size of the log cannot be read: %v", err)
+	case !d.reportAlerts("disk"):
 		d.ok("disk", "%s", state.String())
 	}
 }
@@ -202,8 +202,8 @@ const cancelsQueriesSQL = `-- server.cancelsQueries
 select pg_is_in_recovery() and not current_setting('hot_standby_feedback')::boolean,
        leat_core.setting_advice('hot_standby_feedback', 'on')`
 
-// standby checks that the replica lets long queries finish. The task "replica" reports one that is unreachable.
-func (d *doctor) standby(ctx context.Context) {
+// checkStandby checks that the replica lets long queries finish. The task "replica" reports one that is unreachable.
+func (d *doctor) checkStandby(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var (
@@ -213,20 +213,20 @@ func (d *doctor) standby(ctx context.Context) {
 	switch {
 	case d.replica == nil || d.replica.Pool().QueryRow(ctx, cancelsQueriesSQL).Scan(&cancels, &advice) != nil:
 	case cancels:
-		d.wrong("replica", advice+" -- on the standby",
+		d.fail("replica", advice+" -- on the standby",
 			"hot_standby_feedback is off: the standby cancels long audit queries, which then run again on the primary")
 	default:
 		d.ok("replica", "")
 	}
 }
 
-// maintenance checks the maintenance tasks of this broker. Without a broker there are none.
-func (d *doctor) maintenance() {
-	tasks, failed := d.tasks.List(), d.alerted("tasks")
+// checkMaintenance checks the maintenance tasks of this broker. Without a broker there are none.
+func (d *doctor) checkMaintenance() {
+	tasks, failed := d.tasks.List(), d.reportAlerts("tasks")
 	for _, t := range tasks {
 		if t.Failed > 0 {
 			failed = true
-			d.wrong("tasks", "", "the maintenance task %s has failed %d times: %v", t.Name, t.Failed, t.Err)
+			d.fail("tasks", "", "the maintenance task %s has failed %d times: %v", t.Name, t.Failed, t.Err)
 		}
 	}
 	if len(tasks) > 0 && !failed {
@@ -234,21 +234,21 @@ func (d *doctor) maintenance() {
 	}
 }
 
-func (d *doctor) database(ctx context.Context) {
+func (d *doctor) checkDatabase(ctx context.Context) {
 	// MaxInt64 disables the check for long-open transactions, which the alert rules already report.
 	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+pgsession.BesidePool, math.MaxInt64)
 	guarantee, failed := d.queries.Guarantee(ctx)
 	if err = errors.Join(err, failed); err != nil {
-		d.wrong("database", "", "%v", err)
+		d.fail("database", "", "%v", err)
 		return
 	}
 	details := map[string]string{"durability": guarantee}
 	for _, name := range queries.Examined {
-		found := d.alerted(name)
+		found := d.reportAlerts(name)
 		for _, f := range faults {
 			if f.Check == name {
 				found = true
-				d.wrong(name, f.Mend, "%s", f.Detail)
+				d.fail(name, f.Mend, "%s", f.Detail)
 			}
 		}
 		if !found {
@@ -257,13 +257,13 @@ func (d *doctor) database(ctx context.Context) {
 	}
 }
 
-// flows detects message loops, in which handlers trigger each other endlessly.
-func (d *doctor) flows(ctx context.Context) {
+// checkFlows detects message loops, in which handlers trigger each other endlessly.
+func (d *doctor) checkFlows(ctx context.Context) {
 	switch chain, err := d.queries.Runaway(ctx); {
 	case err != nil:
-		d.wrong("flows", "", "%v", err)
+		d.fail("flows", "", "%v", err)
 	case chain != nil:
-		d.wrong("flows", "", "a chain of causes runs away: it has grown by %d messages in %s, through %s. Handlers may be publishing in a loop; "+
+		d.fail("flows", "", "a chain of causes runs away: it has grown by %d messages in %s, through %s. Handlers may be publishing in a loop; "+
 			"leat trace %d --flow shows the chain, and pausing one of its queues stops it",
 			chain.Steps, chain.Took.Round(time.Millisecond), strings.Join(chain.Channels, ", "), chain.Last)
 	default:
@@ -286,20 +286,20 @@ where leat_core.if_available(f.feature, 'refused'::text) = 'refused'
 group by f.loss
 order by 1`
 
-// hosting says what is lost because the server refuses a function or a view. That is no fault, since the user of a hosted
+// checkHosting says what is lost because the server refuses a function or a view. That is no fault, since the user of a hosted
 // service cannot change it.
-func (d *doctor) hosting(ctx context.Context) {
+func (d *doctor) checkHosting(ctx context.Context) {
 	rows, _ := d.pool.Query(ctx, refusedSQL) // CollectRows returns the error
 	switch losses, err := pgx.CollectRows(rows, pgx.RowTo[string]); {
 	case err != nil:
-		d.wrong("hosting", "", "%v", err)
+		d.fail("hosting", "", "%v", err)
 	case len(losses) > 0:
 		d.ok("hosting", "the server refuses %s", strings.Join(losses, "; and "))
 	}
 }
 
-// takeover says that the database is a copy. That is no fault in a drill: alerts report the mirrors and archives that wait.
-func (d *doctor) takeover() {
+// checkTakeover says that the database is a copy. That is no fault in a drill: alerts report the mirrors and archives that wait.
+func (d *doctor) checkTakeover() {
 	if which := d.state.Status.Copy; which != nil && which.NeedsTakeover {
 		d.ok("copy", "this database is a copy, so the original's mirrors and archives wait; if it replaces the original, run leat archive --takeover")
 	}

@@ -26,16 +26,16 @@ func (d *doctor) observe(ctx context.Context) {
 		state, err = alerts.Read(ctx, d.queries, bytes > scannedBytes)
 	}
 	if err != nil {
-		d.wrong("alerts", "", "the alert rules cannot be evaluated: %v", err)
+		d.fail("alerts", "", "the alert rules cannot be evaluated: %v", err)
 		return
 	}
-	d.state, d.observed = *state, true
+	d.state, d.hasAlertState = *state, true
 	d.state.Tasks = d.tasks.List()
 	d.state.Status.Now = d.state.Status.Now.Add(d.extraAge)
 }
 
-// alerted adds the named check's firing alerts to the doctor's report, and reports whether there were any.
-func (d *doctor) alerted(name string) bool {
+// reportAlerts adds the named check's firing alerts to the doctor's report, and reports whether there were any.
+func (d *doctor) reportAlerts(name string) bool {
 	firing := d.state.Firing(name)
 	for _, alert := range firing {
 		for _, f := range alert.Findings {
@@ -48,12 +48,12 @@ func (d *doctor) alerted(name string) bool {
 	return len(firing) > 0
 }
 
-// consumers looks for queues and readers that are stuck.
-func (d *doctor) consumers() {
-	if d.observed && d.state.Rebuilding == nil && !d.alerted("queues") {
+// checkConsumers looks for queues and readers that are stuck.
+func (d *doctor) checkConsumers() {
+	if d.hasAlertState && d.state.Rebuilding == nil && !d.reportAlerts("queues") {
 		d.ok("queues", "")
 	}
-	if d.observed && !d.alerted("readers") {
+	if d.hasAlertState && !d.reportAlerts("readers") {
 		d.ok("readers", "")
 	}
 }

@@ -20,9 +20,9 @@ const (
 
 // memoryUse is the input of the memory check. A limit of 0 means unknown.
 type memoryUse struct {
-	heap, heapLimit      int64 // this broker's heap size and memory limit
-	shared, serverLimit  int64 // PostgreSQL's shared_buffers, and the memory of its machine
-	sessions, partitions int64 // maximum sessions of all brokers, and the number of log partitions
+	heap, heapLimit            int64 // this broker's heap size and memory limit
+	sharedBuffers, serverLimit int64 // PostgreSQL's shared_buffers, and the memory of its machine
+	sessions, partitions       int64 // maximum sessions of all brokers, and the number of log partitions
 }
 
 const memorySQL = `-- server.memory
@@ -40,16 +40,16 @@ select has_function_privilege('pg_read_file(text, bigint, bigint, boolean)', 'ex
 
 var memTotal = regexp.MustCompile(`MemTotal:\s+(\d+) kB`)
 
-// memory warns before the broker or PostgreSQL runs out of memory.
-func (d *doctor) memory(ctx context.Context) {
+// checkMemory warns before the broker or PostgreSQL runs out of memory.
+func (d *doctor) checkMemory(ctx context.Context) {
 	var (
 		use             memoryUse
 		may             bool
 		machine, cgroup string
 	)
-	err := d.pool.QueryRow(ctx, memorySQL, int64(d.pool.Config().MaxConns)).Scan(&use.shared, &use.sessions, &use.partitions)
+	err := d.pool.QueryRow(ctx, memorySQL, int64(d.pool.Config().MaxConns)).Scan(&use.sharedBuffers, &use.sessions, &use.partitions)
 	if err != nil {
-		d.wrong("memory", "", "%v", err)
+		d.fail("memory", "", "%v", err)
 		return
 	}
 	if d.pool.QueryRow(ctx, mayReadFilesSQL).Scan(&may) == nil && may && d.pool.QueryRow(ctx, serverMemorySQL).Scan(&machine, &cgroup) == nil {
@@ -76,15 +76,15 @@ func serverMemory(meminfo, cgroup string) (limit int64) {
 }
 
 func (d *doctor) judgeMemory(use memoryUse) {
-	need := use.shared + use.sessions*(sessionBytes+use.partitions*partitionBytes)
+	need := use.sharedBuffers + use.sessions*(sessionBytes+use.partitions*partitionBytes)
 	needs := fmt.Sprintf("PostgreSQL needs about %d MiB for shared_buffers, %d sessions and %d partitions", need>>20, use.sessions, use.partitions)
 	checks := len(d.checks)
 	if use.heapLimit > 0 && use.heap > use.heapLimit/5*4 {
-		d.wrong("memory", "", "the broker holds %d MiB of its limit of %d MiB: it slows down, and may be killed. "+
+		d.fail("memory", "", "the broker holds %d MiB of its limit of %d MiB: it slows down, and may be killed. "+
 			"Raise its memory limit or GOMEMLIMIT, or lower --input-budget", use.heap>>20, use.heapLimit>>20)
 	}
 	if use.serverLimit > 0 && need > use.serverLimit/5*4 {
-		d.wrong("memory", "", "%s, and has %d MiB: when it runs out, statements fail or the server restarts. "+
+		d.fail("memory", "", "%s, and has %d MiB: when it runs out, statements fail or the server restarts. "+
 			"Add memory, or lower shared_buffers or pool_max_conns in the database URL", needs, use.serverLimit>>20)
 	}
 	switch {

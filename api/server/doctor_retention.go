@@ -10,9 +10,9 @@ import (
 	"leat/eventstore"
 )
 
-// retention lists what keeps old log partitions from being dropped. This is informational, since the data may be
+// checkRetention lists what keeps old log partitions from being dropped. This is informational, since the data may be
 // wanted.
-func (d *doctor) retention(ctx context.Context) {
+func (d *doctor) checkRetention(ctx context.Context) {
 	if alive, err := d.views.Alive(ctx); err != nil || !alive {
 		return // the queue views are unavailable, which another check reports
 	}
@@ -23,12 +23,12 @@ func (d *doctor) retention(ctx context.Context) {
 	}
 	state, err := read(ctx, settings)
 	if err != nil {
-		d.wrong("retention", "", "%v", err)
+		d.fail("retention", "", "%v", err)
 		return
 	}
 	kept, err := d.queries.KeptSpace(ctx)
 	if err != nil {
-		d.wrong("retention", "", "%v", err)
+		d.fail("retention", "", "%v", err)
 		return
 	}
 	var notes []string

@@ -227,7 +227,7 @@ func TestDoctorWarnsOfARunawayChain(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	d := doctor{queries: queries.New(pool)}
-	d.flows(t.Context())
+	d.checkFlows(t.Context())
 	execute(t, pool, `
 		select leat_core.declare_channel(c, 'queue', 'standard', '{}', 'test') from unnest('{ping,pong}'::text[]) c;
 		insert into leat.projections (name, generation, version, state) values ('causes', 1, 1, 'live');
@@ -236,7 +236,7 @@ func TestDoctorWarnsOfARunawayChain(t *testing.T) {
 		    union all
 		    select leat.publish(('{pong,ping}'::text[])[n % 2 + 1], 'x', caused_by => array[id]), n + 1 from chain where n < 100)
 		insert into leat.channel_flows select 50, now(), max(id), 1, now() at time zone 'UTC', 1, 2 from chain`)
-	d.flows(t.Context())
+	d.checkFlows(t.Context())
 	require.True(t, d.checks[0].OK)
 	require.False(t, d.checks[1].OK)
 	require.Regexp(t, `runs away: it has grown by 100 messages in .*, through ping, pong\.`, d.checks[1].Detail)
@@ -254,10 +254,10 @@ func TestDoctorWarnsBeforeMemoryRunsOut(t *testing.T) {
 		ok  bool
 	}{
 		"needs about 454 MiB for shared_buffers, 20 sessions and 5 partitions, and has 1024 MiB": {
-			memoryUse{shared: 128 << 20, serverLimit: 1 << 30, sessions: 20, partitions: 5, heap: 79, heapLimit: 100}, true,
+			memoryUse{sharedBuffers: 128 << 20, serverLimit: 1 << 30, sessions: 20, partitions: 5, heap: 79, heapLimit: 100}, true,
 		},
-		"needs about 1698 MiB": {memoryUse{shared: 128 << 20, serverLimit: 1 << 30, sessions: 20, partitions: 1000}, false},
-		"cannot see":           {memoryUse{shared: 128 << 20, sessions: 20, partitions: 1000}, true},
+		"needs about 1698 MiB": {memoryUse{sharedBuffers: 128 << 20, serverLimit: 1 << 30, sessions: 20, partitions: 1000}, false},
+		"cannot see":           {memoryUse{sharedBuffers: 128 << 20, sessions: 20, partitions: 1000}, true},
 		"holds 90 MiB of":      {memoryUse{heap: 90 << 20, heapLimit: 100 << 20}, false},
 	} {
 		var d doctor

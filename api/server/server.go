@@ -91,7 +91,7 @@ func Run(ctx context.Context, config Config) error {
 			config.AMQPListener = tls.NewListener(config.AMQPListener, secure.config())
 		}
 	}
-	return withDatabase(ctx, config, runWithin)
+	return withDatabase(ctx, config, runWithStopTimeout)
 }
 
 // listen opens the address that a flag of leat serve names.
@@ -180,11 +180,11 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 	return errors.Join(err, group.Wait())
 }
 
-// runWithin runs the broker on config's database until ctx ends. If shutdown times out, it returns while parts of the
+// runWithStopTimeout runs the broker on config's database until ctx ends. If shutdown times out, it returns while parts of the
 // broker are still running. The private argument is the PostgreSQL server that the broker started itself, or nil.
-func runWithin(ctx context.Context, config Config, private *pgserver.Server) error {
+func runWithStopTimeout(ctx context.Context, config Config, private *pgserver.Server) error {
 	ended := make(chan error, 1)
-	go func() { ended <- runOn(ctx, config, private) }()
+	go func() { ended <- runBroker(ctx, config, private) }()
 	select {
 	case err := <-ended:
 		return err
@@ -198,9 +198,9 @@ func runWithin(ctx context.Context, config Config, private *pgserver.Server) err
 	}
 }
 
-// runOn starts and runs the broker. An upgrade permanently locks out brokers of earlier releases, so every startup step
+// runBroker starts and runs the broker. An upgrade permanently locks out brokers of earlier releases, so every startup step
 // that can fail must come before it or be part of rehearseStart.
-func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
+func runBroker(ctx context.Context, config Config, private *pgserver.Server) error {
 	telemetry, err := newTelemetry(ctx, config)
 	if err != nil {
 		return err

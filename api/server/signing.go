@@ -56,12 +56,12 @@ func (c *Config) checkKey() error {
 	return err
 }
 
-// evidence reports whether the log is signed, and how to enable signing. An unsigned log is not an error.
-func (d *doctor) evidence(ctx context.Context) {
+// checkEvidence reports whether the log is signed, and how to enable signing. An unsigned log is not an error.
+func (d *doctor) checkEvidence(ctx context.Context) {
 	signed, err := d.store.SignedTo(ctx)
 	switch {
 	case err != nil:
-		d.wrong("evidence", "", "the last checkpoint cannot be read: %v", err)
+		d.fail("evidence", "", "the last checkpoint cannot be read: %v", err)
 	case d.store.KeyFile != "":
 		d.ok("evidence", "checkpoints are signed with %s; keep leat log checkpoint elsewhere", d.store.KeyFile)
 	case signed > 0 && d.retained == nil:

@@ -16,7 +16,7 @@ type frozenSessions struct {
 	logger *slog.Logger
 	after  time.Duration
 
-	since map[stalledStatement]time.Time // when each statement was first seen stalled; reset if a check misses it
+	stalledSince map[stalledStatement]time.Time // when each statement was first seen stalled; reset if a check misses it
 }
 
 type stalledStatement struct {
@@ -51,14 +51,14 @@ func (f *frozenSessions) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	before := f.since
-	f.since = map[stalledStatement]time.Time{}
+	before := f.stalledSince
+	f.stalledSince = map[stalledStatement]time.Time{}
 	for _, s := range stalled {
 		first, seen := before[s]
 		if !seen {
 			first = time.Now()
 		}
-		if f.since[s] = first; !seen || time.Since(first) < f.after {
+		if f.stalledSince[s] = first; !seen || time.Since(first) < f.after {
 			continue
 		}
 		f.logger.Warn("ending a session that holds locks while its broker does not respond", "pid", s.PID, "since", s.Start)

@@ -110,9 +110,9 @@ type exportLog struct {
 	task supervise.Task
 }
 
-// note records the outcome of an export for logging. It always returns nil, because OpenTelemetry would write an error
+// recordResult records the outcome of an export for logging. It always returns nil, because OpenTelemetry would write an error
 // to stderr.
-func (l *exportLog) note(err error) error {
+func (l *exportLog) recordResult(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return nil // shutting down; a final export follows
 	}
@@ -129,7 +129,7 @@ type loggedSpans struct {
 
 // ExportSpans exports spans.
 func (e *loggedSpans) ExportSpans(ctx context.Context, spans []trace.ReadOnlySpan) error {
-	return e.note(e.SpanExporter.ExportSpans(ctx, spans))
+	return e.recordResult(e.SpanExporter.ExportSpans(ctx, spans))
 }
 
 type loggedMetrics struct {
@@ -139,5 +139,5 @@ type loggedMetrics struct {
 
 // Export exports metrics.
 func (e *loggedMetrics) Export(ctx context.Context, metrics *metricdata.ResourceMetrics) error {
-	return e.note(e.Exporter.Export(ctx, metrics))
+	return e.recordResult(e.Exporter.Export(ctx, metrics))
 }

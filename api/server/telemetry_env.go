@@ -66,8 +66,8 @@ func (e otelEnv) usesGRPC(signal string, more ...string) bool {
 	return cmp.Or(e.value("OTEL_EXPORTER_OTLP_"+signal+"_PROTOCOL", more...), e.value("OTEL_EXPORTER_OTLP_PROTOCOL", more...)) == "grpc"
 }
 
-// plainByDefault turns TLS off for the default endpoint, which the specification gives as http://localhost.
-func plainByDefault[Option any](signal string, insecure Option) []Option {
+// insecureIfDefault turns TLS off for the default endpoint, which the specification gives as http://localhost.
+func insecureIfDefault[Option any](signal string, insecure Option) []Option {
 	if hasEndpoint(signal) {
 		return nil
 	}
@@ -79,9 +79,9 @@ func (e otelEnv) spanExporter(ctx context.Context, name string) (trace.SpanExpor
 	case name == "console":
 		return stdouttrace.New()
 	case e.usesGRPC("TRACES", "http/json"):
-		return otlptracegrpc.New(ctx, plainByDefault("TRACES", otlptracegrpc.WithInsecure())...)
+		return otlptracegrpc.New(ctx, insecureIfDefault("TRACES", otlptracegrpc.WithInsecure())...)
 	default:
-		return otlptracehttp.New(ctx, plainByDefault("TRACES", otlptracehttp.WithInsecure())...)
+		return otlptracehttp.New(ctx, insecureIfDefault("TRACES", otlptracehttp.WithInsecure())...)
 	}
 }
 
@@ -90,9 +90,9 @@ func (e otelEnv) metricExporter(ctx context.Context, name string) (metric.Export
 	case name == "console":
 		return stdoutmetric.New()
 	case e.usesGRPC("METRICS"):
-		return otlpmetricgrpc.New(ctx, plainByDefault("METRICS", otlpmetricgrpc.WithInsecure())...)
+		return otlpmetricgrpc.New(ctx, insecureIfDefault("METRICS", otlpmetricgrpc.WithInsecure())...)
 	default:
-		return otlpmetrichttp.New(ctx, plainByDefault("METRICS", otlpmetrichttp.WithInsecure())...)
+		return otlpmetrichttp.New(ctx, insecureIfDefault("METRICS", otlpmetrichttp.WithInsecure())...)
 	}
 }
 

@@ -38,7 +38,7 @@ func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 	if err := checkHandshake(r); err != nil {
 		return err
 	}
-	lean := &leanWriter{ResponseWriter: w}
+	lean := &smallBufferWriter{ResponseWriter: w}
 	conn, err := websocket.Accept(lean, r, &websocket.AcceptOptions{
 		InsecureSkipVerify: true, // package httpapi checks the origin of every request
 		CompressionMode:    websocket.CompressionDisabled,
@@ -81,8 +81,8 @@ func (s *session) canPong(ctx context.Context, _ []byte) bool {
 	timeout := time.NewTimer(time.Second)
 	defer timeout.Stop()
 	select {
-	case s.writing <- struct{}{}:
-		<-s.writing
+	case s.writeLock <- struct{}{}:
+		<-s.writeLock
 		return true
 	case <-timeout.C:
 	case <-ctx.Done():
@@ -90,55 +90,55 @@ func (s *session) canPong(ctx context.Context, _ []byte) bool {
 	return false
 }
 
-// leanWriter replaces the buffers of a connection by smaller ones, because thousands of
+// smallBufferWriter replaces the buffers of a connection by smaller ones, because thousands of
 // connections may be idle. net/http uses two buffers of 4 KiB. Large frames do not need the
 // buffer.
-type leanWriter struct {
+type smallBufferWriter struct {
 	http.ResponseWriter
 	conn net.Conn
 }
 
-const leanBuffer = 512
+const smallBufferSize = 512
 
 // WriteHeaderNow is a method of gin's writer that websocket.Accept calls.
-func (w *leanWriter) WriteHeaderNow() {
+func (w *smallBufferWriter) WriteHeaderNow() {
 	if gin, ok := w.ResponseWriter.(interface{ WriteHeaderNow() }); ok {
 		gin.WriteHeaderNow()
 	}
 }
 
 // Hijack returns the connection with smaller buffers.
-func (w *leanWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+func (w *smallBufferWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffers, err := http.NewResponseController(w.ResponseWriter).Hijack()
 	if err != nil {
 		return nil, nil, err
 	}
 	w.conn = conn
 	if buffers.Reader.Buffered() == 0 {
-		buffers.Reader = bufio.NewReaderSize(conn, leanBuffer)
+		buffers.Reader = bufio.NewReaderSize(conn, smallBufferSize)
 	}
-	return conn, bufio.NewReadWriter(buffers.Reader, bufio.NewWriterSize(&frameWriter{conn: conn}, leanBuffer)), nil
+	return conn, bufio.NewReadWriter(buffers.Reader, bufio.NewWriterSize(&frameWriter{conn: conn}, smallBufferSize)), nil
 }
 
 // frameWriter sends each frame with one system call. The library writes a full buffer and
 // then the rest of the frame. Two system calls would wake the client twice.
 type frameWriter struct {
-	conn  net.Conn
-	begun []byte
+	conn         net.Conn
+	partialFrame []byte
 }
 
 func (w *frameWriter) Write(p []byte) (int, error) {
-	if len(w.begun) == 0 && len(p) < frameLength(p) {
-		w.begun = append(w.begun, p...)
+	if len(w.partialFrame) == 0 && len(p) < frameLength(p) {
+		w.partialFrame = append(w.partialFrame, p...)
 		return len(p), nil
 	}
-	if len(w.begun) == 0 {
+	if len(w.partialFrame) == 0 {
 		return w.conn.Write(p)
 	}
-	parts := net.Buffers{w.begun, p}
+	parts := net.Buffers{w.partialFrame, p}
 	n, err := parts.WriteTo(w.conn)
-	n -= int64(len(w.begun))
-	w.begun = w.begun[:0]
+	n -= int64(len(w.partialFrame))
+	w.partialFrame = w.partialFrame[:0]
 	return int(max(0, n)), err
 }
 

@@ -36,7 +36,7 @@ func (c *committer) add(ctx context.Context, s *session, to api.Subscription, by
 	}
 	c.waiting[by] = waiting
 	if !working {
-		s.parts.Go(func() { c.work(ctx, s, to, by) })
+		s.goroutines.Go(func() { c.work(ctx, s, to, by) })
 	}
 	return nil
 }

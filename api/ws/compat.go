@@ -24,9 +24,9 @@ type Origins = origin.Origins
 // Deprecated: Use httpapi.ParseOrigins.
 func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patterns) }
 
-// maxSent limits the uncommitted deliveries that are tracked for a group member that acks and commits without naming a
+// maxTrackedDeliveries limits the uncommitted deliveries that are tracked for a group member that acks and commits without naming a
 // lease.
-const maxSent = 1 << 17
+const maxTrackedDeliveries = 1 << 17
 
 // leaseTracker lets a consumer group member ack and commit by offset alone, without naming a partition lease. The offset
 // covers its message and everything sent before it on this connection. That may exclude some lower offsets, because a
@@ -75,7 +75,7 @@ func (l *leaseTracker) Next(ctx context.Context, idle time.Duration) (eventstore
 	case !batch.Assigned && (n == 0 || l.sent[n-1].end != end):
 		l.sent = append(l.sent, sentMessage{offset: end, end: end})
 	}
-	if n > maxSent {
+	if n > maxTrackedDeliveries {
 		l.compact(n / 2)
 	}
 	return batch, nil
@@ -94,7 +94,7 @@ func (l *leaseTracker) compact(n int) {
 }
 
 func (l *leaseTracker) Ack(by eventstore.Lease, offset eventstore.Offset) error {
-	if l.names(by) {
+	if l.hasSeenLease(by) {
 		return l.Subscription.Ack(by, offset)
 	}
 	l.mu.Lock()
@@ -115,7 +115,7 @@ func (l *leaseTracker) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 // Commit lets a group member commit without naming a lease: it advances every partition whose deliveries the offset
 // covers. If another member has taken over one of them, it returns point_taken once, and still commits the others.
 func (l *leaseTracker) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
-	if l.names(by) {
+	if l.hasSeenLease(by) {
 		return l.Subscription.Commit(ctx, by, last)
 	}
 	l.mu.Lock()
@@ -147,9 +147,9 @@ func (l *leaseTracker) Commit(ctx context.Context, by eventstore.Lease, last eve
 	return <-taken
 }
 
-// names reports whether this or any earlier ack or commit has specified a lease. Once one has, deliveries are no longer
+// hasSeenLease reports whether this or any earlier ack or commit has specified a lease. Once one has, deliveries are no longer
 // tracked.
-func (l *leaseTracker) names(by eventstore.Lease) bool {
+func (l *leaseTracker) hasSeenLease(by eventstore.Lease) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if by != (eventstore.Lease{}) {

@@ -86,10 +86,10 @@ func TestGroupWithoutLeases(t *testing.T) {
 
 	member.lost = eventstore.Lease{}
 	deliver(a, 8, 7)
-	for i := range eventstore.Offset(maxSent + 1) {
+	for i := range eventstore.Offset(maxTrackedDeliveries + 1) {
 		deliver(b, 9+i, 8+i)
 	}
-	require.LessOrEqual(t, len(l.sent), maxSent)
-	require.NoError(t, commit(8+maxSent))
-	require.Equal(t, offsetsByLease{a: 7, b: 8 + maxSent}, member.committed)
+	require.LessOrEqual(t, len(l.sent), maxTrackedDeliveries)
+	require.NoError(t, commit(8+maxTrackedDeliveries))
+	require.Equal(t, offsetsByLease{a: 7, b: 8 + maxTrackedDeliveries}, member.committed)
 }

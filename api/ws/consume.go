@@ -29,9 +29,9 @@ func (s *Server) Consume(
 
 // pusher sends messages to a consumer and settles them.
 type pusher struct {
-	queues  Queues
-	request commands.ConsumeRequest
-	begun   atomic.Pointer[consumer] // nil until the session sends the consuming frame
+	queues   Queues
+	request  commands.ConsumeRequest
+	consumer atomic.Pointer[consumer] // nil until the session sends the consuming frame
 }
 
 // consumer is a push consumer with its running settlements. Each type of frame has its own
@@ -41,7 +41,7 @@ type consumer struct {
 	acks, nacks, extends, releases *settler
 	cancelSettlements              context.CancelFunc // cancels the settlements
 	inProgress                     inProgress
-	flowing                        atomic.Bool // the client has sent a FlowFrame, so it understands RevokedFrames
+	usesFlowControl                atomic.Bool // the client has sent a FlowFrame, so it understands RevokedFrames
 }
 
 func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
@@ -78,8 +78,8 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 	defer func() { c.close(s, cmp.Or(context.Cause(ctx), err)) }()
 	c.OnRevoke(func(r commands.Revocation) { c.sendRevoked(ctx, s, r) })
 	c.OnSilence(func() { go c.awaitPong(s) })
-	h.begun.Store(c)
-	first := h.consuming(c, s.server.config.LogID)
+	h.consumer.Store(c)
+	first := h.consumingFrame(c, s.server.config.LogID)
 	if err := s.send(ctx, first); err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 		switch {
 		case err != nil:
 			err = h.reportTemporary(ctx, s, err)
-		case api.Duration(c.Lease()) < first.Lease, c.flowing.Load() && c.LeaseOutdated():
+		case api.Duration(c.Lease()) < first.Lease, c.usesFlowControl.Load() && c.LeaseOutdated():
 			err = errShorterLease
 		case len(deliveries) == 0:
 			err = s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat})
@@ -114,7 +114,7 @@ func (c *consumer) awaitPong(s *session) {
 var errShorterLease = eventstore.NewError(eventstore.Busy, "The policy of the queue has shortened the lease; connect again.")
 
 func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revocation) {
-	if !c.flowing.Load() {
+	if !c.usesFlowControl.Load() {
 		return // this client learns of the revocation when it next extends its leases
 	}
 	frame := api.RevokedFrame{Type: api.FrameRevoked, Receipts: make([]string, len(r.Receipts))}
@@ -126,7 +126,7 @@ func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revoc
 	}
 }
 
-func (h *pusher) consuming(c *consumer, log eventstore.LogID) api.ConsumingFrame {
+func (h *pusher) consumingFrame(c *consumer, log eventstore.LogID) api.ConsumingFrame {
 	mode := commands.Standard
 	if c.FIFO() {
 		mode = commands.FIFO
@@ -155,7 +155,7 @@ func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []
 			n++
 		}
 		list := wire.Deliveries(deliveries[:n])
-		s.server.suspects.mark(list, c.MaxDeliveries())
+		s.server.poisonSuspects.mark(list, c.MaxDeliveries())
 		buffer := wire.TakeBuffer()
 		frame, err := api.Append(*buffer, &api.DeliveriesFrame{Type: api.FrameDeliveries, Deliveries: list})
 		if err == nil {
@@ -175,7 +175,7 @@ func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []
 const deliveryOverhead = 300
 
 func (h *pusher) receive(ctx context.Context, s *session, kind string, data []byte) error {
-	c := h.begun.Load()
+	c := h.consumer.Load()
 	if c == nil {
 		return eventstore.NewError(eventstore.InvalidRequest, "The frame came before the consumer began.")
 	}
@@ -219,7 +219,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		if err := decode(data, &f); err != nil {
 			return err
 		}
-		c.flowing.Store(true)
+		c.usesFlowControl.Store(true)
 		c.Pause(f.Paused)
 		return nil
 	default:

@@ -28,9 +28,9 @@ func (p *pinger) start(s *session) {
 	if p.stopped {
 		return
 	}
-	s.parts.Add(1)
+	s.goroutines.Add(1)
 	p.timer = time.AfterFunc(s.server.config.Ping, func() {
-		defer s.parts.Done()
+		defer s.goroutines.Done()
 		if p.ping(s) {
 			p.start(s)
 		}
@@ -43,13 +43,13 @@ func (p *pinger) stop(s *session) {
 	defer p.mu.Unlock()
 	p.stopped = true
 	if p.timer.Stop() {
-		s.parts.Done()
+		s.goroutines.Done()
 	}
 }
 
 // ping sends one ping, and reports whether to keep pinging.
 func (p *pinger) ping(s *session) bool {
-	if len(s.writing) > 0 {
+	if len(s.writeLock) > 0 {
 		return true // skip the ping: it would queue behind a blocked write, which has its own timeout
 	}
 	behind := p.busy.Swap(false)
@@ -61,7 +61,7 @@ func (p *pinger) ping(s *session) bool {
 	defer time.AfterFunc(config.Pong, func() {
 		// Allow more time for the pong if messages were sent before the ping, because the client processes those first.
 		// A concurrent write may also have got ahead of the ping.
-		if !behind && !p.busy.Load() && len(s.writing) == 0 {
+		if !behind && !p.busy.Load() && len(s.writeLock) == 0 {
 			cancel()
 		}
 	}).Stop()

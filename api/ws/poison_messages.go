@@ -17,38 +17,38 @@ const (
 	firstIsolatedAttempt = 3
 )
 
-// suspects tracks possible poison messages: those held by consumers whose connections were lost. Their next deliveries
+// poisonSuspects tracks possible poison messages: those held by consumers whose connections were lost. Their next deliveries
 // help to find the one that crashed its consumer. The set is per broker, so another broker needs one more crash to
 // learn the same.
-type suspects struct {
-	mu       sync.RWMutex
-	now, old map[eventstore.MessageID]bool // the value is true if the lost consumer was processing the message
+type poisonSuspects struct {
+	mu                sync.RWMutex
+	current, previous map[eventstore.MessageID]bool // the value is true if the lost consumer was processing the message
 }
 
-func (s *suspects) add(receipts []eventstore.Receipt, handled bool) {
+func (s *poisonSuspects) add(receipts []eventstore.Receipt, handled bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range receipts {
-		if s.now == nil || len(s.now) >= maxSuspects {
-			s.now, s.old = map[eventstore.MessageID]bool{}, s.now
+		if s.current == nil || len(s.current) >= maxSuspects {
+			s.current, s.previous = map[eventstore.MessageID]bool{}, s.current
 		}
-		s.now[r.Message] = handled || s.now[r.Message] || s.old[r.Message]
+		s.current[r.Message] = handled || s.current[r.Message] || s.previous[r.Message]
 	}
 }
 
 // mark sets Suspect on deliveries of possible poison messages, and Alone on those that the client must process with no
 // other handler running.
-func (s *suspects) mark(deliveries []api.Delivery, maxDeliveries int) {
+func (s *poisonSuspects) mark(deliveries []api.Delivery, maxDeliveries int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if s.now == nil {
+	if s.current == nil {
 		return
 	}
 	for i := range deliveries {
 		d := &deliveries[i]
-		handled, known := s.now[d.MessageID]
+		handled, known := s.current[d.MessageID]
 		if !known {
-			handled, known = s.old[d.MessageID]
+			handled, known = s.previous[d.MessageID]
 		}
 		d.Suspect, d.Alone = known, handled && d.Attempt >= min(firstIsolatedAttempt, cmp.Or(maxDeliveries, firstIsolatedAttempt))
 	}

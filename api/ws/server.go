@@ -29,9 +29,9 @@ type Config struct {
 
 // Server serves WebSocket connections until Shutdown.
 type Server struct {
-	config   Config
-	refusals *refusals.Log
-	suspects suspects
+	config         Config
+	refusals       *refusals.Log
+	poisonSuspects poisonSuspects
 
 	mu       sync.Mutex
 	sessions map[*session]struct{}
@@ -123,11 +123,11 @@ func (s *Server) remove(session *session) {
 // It calls done when the connection closes. If it returns an error instead, the caller must send that to the client,
 // and done is not called.
 func (s *Server) Refuse(life context.Context, w http.ResponseWriter, r *http.Request, refusal error, done func(Summary)) error {
-	return s.serve(life, w, r, refused{refusal}, done)
+	return s.serve(life, w, r, refusalHandler{refusal}, done)
 }
 
-type refused struct{ err error }
+type refusalHandler struct{ err error }
 
-func (h refused) run(context.Context, *session) error { return h.err }
+func (h refusalHandler) run(context.Context, *session) error { return h.err }
 
-func (h refused) receive(context.Context, *session, string, []byte) error { return nil }
+func (h refusalHandler) receive(context.Context, *session, string, []byte) error { return nil }

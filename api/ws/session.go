@@ -54,9 +54,9 @@ type session struct {
 	id     string // request id, for error frames
 
 	cancel       context.CancelCauseFunc
-	ending       sync.Once
-	parts        sync.WaitGroup
-	writing      chan struct{} // write lock: a semaphore of size one
+	endOnce      sync.Once
+	goroutines   sync.WaitGroup
+	writeLock    chan struct{} // write lock: a semaphore of size one
 	writeTimeout *time.Timer   // write timeout of the current frame; guarded by the write lock
 	pings        pinger
 	account      budget.Account // memory reserved for the frame being read
@@ -77,12 +77,12 @@ var errGone = errors.New("connection is gone")
 func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Request, h handler, done func(Summary)) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	session := &session{
-		server:  s,
-		path:    r.URL.EscapedPath(),
-		id:      w.Header().Get("X-Request-Id"),
-		cancel:  cancel,
-		account: s.config.Budget.Account(),
-		writing: make(chan struct{}, 1),
+		server:    s,
+		path:      r.URL.EscapedPath(),
+		id:        w.Header().Get("X-Request-Id"),
+		cancel:    cancel,
+		account:   s.config.Budget.Account(),
+		writeLock: make(chan struct{}, 1),
 	}
 	err := session.accept(w, r)
 	switch {
@@ -106,11 +106,11 @@ func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Requ
 // run serves the connection until it ends.
 func (s *session) run(ctx context.Context, h handler, done func(Summary)) {
 	defer s.server.remove(s)
-	s.parts.Go(func() { s.read(ctx, h) })
+	s.goroutines.Go(func() { s.read(ctx, h) })
 	s.pings.start(s)
 	s.end(recoverPanic(func() error { return h.run(ctx, s) }))
 	s.pings.stop(s)
-	s.parts.Wait()
+	s.goroutines.Wait()
 	done(Summary{
 		Messages: s.messages.Load(),
 		Bytes:    s.bytes.Load(),
@@ -132,9 +132,9 @@ func recoverPanic(work func() error) (err error) {
 
 // end ends the session, unless it has already ended for another reason.
 func (s *session) end(cause error) {
-	s.ending.Do(func() {
+	s.endOnce.Do(func() {
 		s.cancel(cause)
-		s.parts.Go(func() { s.close(cause) })
+		s.goroutines.Go(func() { s.close(cause) })
 	})
 }
 
@@ -176,11 +176,11 @@ func (s *session) writeLast(frame any) {
 		return
 	}
 	select {
-	case s.writing <- struct{}{}:
+	case s.writeLock <- struct{}{}:
 		// Passing ctx is safe here: the WebSocket library closes the connection on cancellation, but this is the last
 		// frame.
 		_ = s.conn.Write(ctx, websocket.MessageText, data)
-		<-s.writing
+		<-s.writeLock
 	case <-ctx.Done():
 	}
 }
@@ -211,11 +211,11 @@ var errTooSlow = eventstore.NewError(api.TooSlow, "The client did not take a fra
 // Only one caller writes at a time.
 func (s *session) write(ctx context.Context, frame []byte) error {
 	select {
-	case s.writing <- struct{}{}:
+	case s.writeLock <- struct{}{}:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	defer func() { <-s.writing }()
+	defer func() { <-s.writeLock }()
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

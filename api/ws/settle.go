@@ -21,12 +21,12 @@ type settler struct {
 	context     context.Context //nolint:containedctx // for the settlements, which may continue for a moment after the session
 	concurrency int             // number of settlements that run at the same time
 
-	mu       sync.Mutex
-	waiting  []settlement
-	receipts int // number of receipts in the queued settlements
-	working  bool
-	finished bool
-	idle     sync.WaitGroup // waits for the worker goroutine
+	mu         sync.Mutex
+	waiting    []settlement
+	receipts   int // number of receipts in the queued settlements
+	working    bool
+	finished   bool
+	workerDone sync.WaitGroup // waits for the worker goroutine
 }
 
 // maxReceipts limits the total number of receipts in queued settlements.
@@ -46,7 +46,7 @@ func (q *settler) add(ctx context.Context, s *session, one settlement) error {
 	q.receipts += one.receipts
 	if !q.working {
 		q.working = true
-		q.idle.Go(func() { q.work(ctx, s) })
+		q.workerDone.Go(func() { q.work(ctx, s) })
 	}
 	return nil
 }
@@ -56,7 +56,7 @@ func (q *settler) finish() {
 	q.mu.Lock()
 	q.finished = true
 	q.mu.Unlock()
-	q.idle.Wait()
+	q.workerDone.Wait()
 }
 
 func (q *settler) take() []settlement {

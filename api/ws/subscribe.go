@@ -21,15 +21,15 @@ func (s *Server) Subscribe(
 }
 
 type subscriber struct {
-	streams api.Streams
-	request eventstore.SubscribeRequest
-	begun   atomic.Pointer[begun] // nil until the session sends the subscribed frame
-	commits committer
-	leaving atomic.Int32 // number of partition handovers in progress
+	streams   api.Streams
+	request   eventstore.SubscribeRequest
+	active    atomic.Pointer[activeSubscription] // nil until the session sends the subscribed frame
+	commits   committer
+	handovers atomic.Int32 // number of partition handovers in progress
 }
 
-// begun is a started subscription, with the epoch that its offsets belong to.
-type begun struct {
+// activeSubscription is a started subscription, with the epoch that its offsets belong to.
+type activeSubscription struct {
 	api.Subscription
 	epoch eventstore.Position
 }
@@ -42,7 +42,7 @@ func (h *subscriber) run(ctx context.Context, s *session) error {
 	defer subscription.Close()
 	subscription = withOptionalLeases(subscription)
 	at := subscription.Subscribed()
-	h.begun.Store(&begun{subscription, at.Next.Epoch})
+	h.active.Store(&activeSubscription{subscription, at.Next.Epoch})
 	frame := api.SubscribedFrameOf(at)
 	frame.Log = s.server.config.LogID
 	if err := s.send(ctx, frame); err != nil {
@@ -152,15 +152,15 @@ func (h *subscriber) receive(ctx context.Context, s *session, kind string, frame
 	}
 }
 
-var errEarly = eventstore.NewError(eventstore.InvalidRequest, "The frame came before the subscription began.")
+var errNotSubscribedYet = eventstore.NewError(eventstore.InvalidRequest, "The frame came before the subscription began.")
 
 func (h *subscriber) autoCommit(frame []byte) error {
 	if err := decode(frame, &api.AutoCommitFrame{}); err != nil {
 		return err
 	}
-	subscription := h.begun.Load()
+	subscription := h.active.Load()
 	if subscription == nil {
-		return errEarly
+		return errNotSubscribedYet
 	}
 	begin := subscription.Subscribed().AutoCommit
 	if begin == nil {
@@ -171,9 +171,9 @@ func (h *subscriber) autoCommit(frame []byte) error {
 }
 
 func (h *subscriber) ack(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset) error {
-	subscription := h.begun.Load()
+	subscription := h.active.Load()
 	if subscription == nil {
-		return errEarly
+		return errNotSubscribedYet
 	}
 	if err := subscription.Ack(by, offset); err != nil {
 		return refuse(ctx, s, by, offset, err)
@@ -182,9 +182,9 @@ func (h *subscriber) ack(ctx context.Context, s *session, by eventstore.Lease, o
 }
 
 func (h *subscriber) commit(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, epoch *eventstore.Position) error {
-	subscription := h.begun.Load()
+	subscription := h.active.Load()
 	if subscription == nil {
-		return errEarly
+		return errNotSubscribedYet
 	}
 	last := eventstore.StreamPosition{Epoch: subscription.epoch, Offset: offset}
 	if epoch != nil {
@@ -226,9 +226,9 @@ func (h *subscriber) handOver(ctx context.Context, s *session, frame []byte) err
 	if err := decode(frame, &f); err != nil {
 		return err
 	}
-	subscription := h.begun.Load()
+	subscription := h.active.Load()
 	if subscription == nil {
-		return errEarly
+		return errNotSubscribedYet
 	}
 	handOver := subscription.Subscribed().HandOver
 	switch {
@@ -238,11 +238,11 @@ func (h *subscriber) handOver(ctx context.Context, s *session, frame []byte) err
 		return invalid("lease", "is missing")
 	case f.Offset != nil && *f.Offset < 0:
 		return invalid("offset", "must not be negative")
-	case h.leaving.Add(1) > maxHandovers:
+	case h.handovers.Add(1) > maxHandovers:
 		return eventstore.NewError(eventstore.Busy, "%d handovers wait for the database.", maxHandovers)
 	}
-	s.parts.Go(func() {
-		defer h.leaving.Add(-1)
+	s.goroutines.Go(func() {
+		defer h.handovers.Add(-1)
 		if err := recoverPanic(func() error { return handOver(ctx, f.Lease, f.Offset) }); err != nil {
 			s.server.config.Logger.Debug("commit at a handover: the next member gets the messages again", "path", s.path, "error", err)
 		}

@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// maxWorking limits the messages that a consumer may report as being in handlers. It equals the maximum prefetch.
-	maxWorking = 65_535
-	// failAtOnce is the maximum number of receipts per nack.
-	failAtOnce = 1000
+	// maxInProgress limits the messages that a consumer may report as being in handlers. It equals the maximum prefetch.
+	maxInProgress = 65_535
+	// maxNackReceipts is the maximum number of receipts per nack.
+	maxNackReceipts = 1000
 
 	lostClass  = "ConsumerLost"
 	lostReason = "the consumer crashed or lost its connection while it handled the message"
@@ -28,10 +28,10 @@ const (
 // inProgress has the messages that are in a consumer's handlers, as far as it has reported them.
 type inProgress struct {
 	mu       sync.Mutex
-	receipts map[string]started // nil until the consumer first reports which messages it is processing
+	receipts map[string]startedDelivery // nil until the consumer first reports which messages it is processing
 }
 
-type started struct {
+type startedDelivery struct {
 	receipt eventstore.Receipt
 	at      time.Time
 }
@@ -63,10 +63,10 @@ func (w *inProgress) applyFrame(data []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.receipts == nil {
-		w.receipts = map[string]started{}
+		w.receipts = map[string]startedDelivery{}
 	}
-	if len(w.receipts)+len(f.Started) > maxWorking {
-		return invalid("started", "would make more than %d messages in handlers", maxWorking)
+	if len(w.receipts)+len(f.Started) > maxInProgress {
+		return invalid("started", "would make more than %d messages in handlers", maxInProgress)
 	}
 	now := time.Now()
 	for _, text := range f.Started {
@@ -75,7 +75,7 @@ func (w *inProgress) applyFrame(data []byte) error {
 			return err
 		}
 		if _, again := w.receipts[text]; !again {
-			w.receipts[text] = started{receipt, now}
+			w.receipts[text] = startedDelivery{receipt, now}
 		}
 	}
 	return nil
@@ -101,7 +101,7 @@ func (c *consumer) abandon(ctx context.Context, s *session, cause error) {
 	c.inProgress.mu.Unlock()
 	gone := errors.Is(cause, errGone)
 	if gone && busy != nil && websocket.CloseStatus(cause) == -1 {
-		s.server.suspects.add(c.Outstanding(), false)
+		s.server.poisonSuspects.add(c.Outstanding(), false)
 	}
 	var handled []eventstore.Receipt
 	for _, one := range busy {
@@ -111,8 +111,8 @@ func (c *consumer) abandon(ctx context.Context, s *session, cause error) {
 	if !gone {
 		return
 	}
-	s.server.suspects.add(handled, true)
-	for receipts := range slices.Chunk(slices.Collect(maps.Keys(busy)), failAtOnce) {
+	s.server.poisonSuspects.add(handled, true)
+	for receipts := range slices.Chunk(slices.Collect(maps.Keys(busy)), maxNackReceipts) {
 		nack := commands.NackRequest{SettleRequest: commands.SettleRequest{Receipts: receipts}, Reason: lostReason, ErrorClass: lostClass}
 		if _, err := c.Nack(ctx, nack); err != nil {
 			s.server.config.Logger.Warn("fail the messages of a lost consumer: they fail when their leases end", "path", s.path, "error", err)

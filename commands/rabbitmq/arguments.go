@@ -92,7 +92,7 @@ type settings struct {
 
 func (s *settings) fail(name, rule string) { s.invalid = append(s.invalid, ArgumentError{name, rule}) }
 
-func take[T any](s *settings, name, rule string) *T {
+func takeArgument[T any](s *settings, name, rule string) *T {
 	value := s.arguments[name]
 	delete(s.arguments, name)
 	if v, ok := value.(T); ok {
@@ -104,11 +104,11 @@ func take[T any](s *settings, name, rule string) *T {
 	return nil
 }
 
-func (s *settings) text(name string) *string { return take[string](s, name, "must be a text") }
+func (s *settings) text(name string) *string { return takeArgument[string](s, name, "must be a text") }
 
 func (s *settings) number(name string, least, most int64) *int64 {
 	rule := fmt.Sprintf("must be a number from %d to %d", least, most)
-	n := take[int64](s, name, rule)
+	n := takeArgument[int64](s, name, rule)
 	if n != nil && (*n < least || *n > most) {
 		s.fail(name, rule)
 		return nil
@@ -165,7 +165,7 @@ func (s *settings) queue(vhost string) (c spec.ChannelSpec, fallback string) {
 
 // policy translates the arguments of a queue. The defaults are those of RabbitMQ.
 func (s *settings) policy(p *spec.PolicyPatch, kind string) {
-	take[bool](s, "x-single-active-consumer", "must be true or false") // only validated here; AMQP consumers read it from the stored arguments
+	takeArgument[bool](s, "x-single-active-consumer", "must be true or false") // only validated here; AMQP consumers read it from the stored arguments
 	p.MaxDeliveries = new(0)
 	if limit := s.number("x-delivery-limit", math.MinInt64, math.MaxInt64); limit != nil && *limit >= 0 {
 		p.MaxDeliveries = new(int(min(*limit, maxDeliveryLimit)) + 1) // RabbitMQ counts redeliveries, not deliveries

@@ -18,15 +18,15 @@ import (
 // file is a parsed RabbitMQ definitions file, including the sections that are not imported and only produce warnings.
 type file struct {
 	Definitions
-	single
+	singleVHostExport
 	TopicPermissions []struct{ User, VHost, Exchange, Write, Read string } `json:"topic_permissions"`
 	Parameters       []struct{ Component, Name string }                    `json:"parameters"`
 	GlobalParameters []struct{ Name string }                               `json:"global_parameters"`
 }
 
-// single holds the top-level fields of an export of a single virtual host. The objects in such an export name no
+// singleVHostExport holds the top-level fields of an export of a single virtual host. The objects in such an export name no
 // virtual host, and before RabbitMQ 4 these fields are absent.
-type single struct {
+type singleVHostExport struct {
 	VHostName     string `json:"original_vhost_name"`
 	VHostMetadata struct {
 		DefaultQueueType string `json:"default_queue_type"`
@@ -38,7 +38,7 @@ type converter struct {
 	file
 	vhostOverride string // virtual host that replaces those of the file, or ""
 	current       spec.Configuration
-	made          spec.Configuration
+	result        spec.Configuration
 	holders       Holders
 	links         map[string]bool
 	notes         map[string][]string
@@ -65,12 +65,12 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 		if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(strings.TrimPrefix(wrong.Field, "Definitions."), "single."), "the file"), wrong.Value)
 		}
-		return c.made, nil, fmt.Errorf("read the definitions: %w", err)
+		return c.result, nil, fmt.Errorf("read the definitions: %w", err)
 	}
 	if c.Queues == nil && c.Exchanges == nil && c.Bindings == nil && c.Policies == nil && c.VHosts == nil && c.Users == nil && c.Permissions == nil {
-		return c.made, nil, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
+		return c.result, nil, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
 	}
-	c.made.Channels, c.made.VHosts = map[string]spec.ChannelSpec{}, map[string]spec.VHostSpec{}
+	c.result.Channels, c.result.VHosts = map[string]spec.ChannelSpec{}, map[string]spec.VHostSpec{}
 	c.holders.Add(current.Channels)
 	for _, l := range current.Links {
 		c.links[l.Name()] = true
@@ -82,7 +82,7 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 	}
 	c.policies()
 	c.holders.Reserve(maps.Keys(current.VHosts))
-	c.holders.Reserve(maps.Keys(c.made.VHosts))
+	c.holders.Reserve(maps.Keys(c.result.VHosts))
 	for _, e := range c.Exchanges {
 		c.exchange(e)
 	}
@@ -94,19 +94,19 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 	}
 	c.fallbacks()
 	for _, p := range c.Parameters {
-		c.note(p.Component+" has no equivalent", "parameter "+p.Name)
+		c.warn(p.Component+" has no equivalent", "parameter "+p.Name)
 	}
 	for _, p := range c.GlobalParameters {
-		c.note("has no equivalent", "global parameter "+p.Name)
+		c.warn("has no equivalent", "global parameter "+p.Name)
 	}
-	if len(c.made.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
-		c.made.Channels = nil // omit the empty section, which would delete all channels if applied with the prune option
+	if len(c.result.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
+		c.result.Channels = nil // omit the empty section, which would delete all channels if applied with the prune option
 	}
-	return c.made, c.warnings(), nil
+	return c.result, c.warnings(), nil
 }
 
-// note records a warning about something that is lost or converted in the import.
-func (c *converter) note(text, about string) { c.notes[text] = append(c.notes[text], about) }
+// warn records a warning about something that is lost or converted in the import.
+func (c *converter) warn(text, about string) { c.notes[text] = append(c.notes[text], about) }
 
 // warnings returns one line per warning, with all the objects that it applies to.
 func (c *converter) warnings() (lines []string) {
@@ -152,7 +152,7 @@ func (c *converter) exchange(e Resource) {
 	at, arguments := c.address(e.VHost, e.Name, true), ParseArguments(e.Arguments)
 	of := ExchangeType(e.Type, arguments)
 	if of == "" {
-		c.note("type "+e.Type+" has no equivalent, and neither have its bindings", at.label())
+		c.warn("type "+e.Type+" has no equivalent, and neither have its bindings", at.label())
 		return
 	}
 	if of == e.Type {
@@ -178,11 +178,11 @@ func (c *converter) queue(q Resource) {
 	s := settings{arguments: maps.Clone(arguments)}
 	s.queue(at.VHost)
 	for _, invalid := range s.invalid {
-		c.note(invalid.Name+" was left out: "+invalid.Rule, at.label())
+		c.warn(invalid.Name+" was left out: "+invalid.Rule, at.label())
 	}
 	for name := range s.arguments {
 		if name = strings.TrimPrefix(name, "x-"); !slices.Contains(ignoredKeys, name) {
-			c.note(name+" has no equivalent", at.label())
+			c.warn(name+" has no equivalent", at.label())
 		}
 	}
 	q.Type = ""
@@ -196,12 +196,12 @@ func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
 	case exists && c.holders[name].VHost != "":
 		return
 	case len(at.Name) > eventstore.MaxLabel || !eventstore.IsName(name) || !eventstore.IsName(at.VHost):
-		c.note("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.noun(), name))
+		c.warn("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.noun(), name))
 		return
 	case !eventstore.IsName(at.preferredName()):
-		c.note("is the channel "+name+", because a channel cannot have its usual name", at.label())
+		c.warn("is the channel "+name+", because a channel cannot have its usual name", at.label())
 	case name == at.Qualified():
-		c.note("is the channel "+name+", because its usual name is taken", at.label())
+		c.warn("is the channel "+name+", because its usual name is taken", at.label())
 	}
 	t := VHost{}.Translate(Declaration{Address: at, Arguments: arguments, AutoDelete: r.AutoDelete})
 	made := spec.ChannelSpec{Kind: t.Kind, Type: r.Type, Policy: t.Settings}
@@ -215,14 +215,14 @@ func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
 	if len(arguments) > 0 {
 		made.AMQP.Arguments, _ = json.Marshal(arguments) // cannot fail: the values were decoded from JSON
 	}
-	c.made.Channels[name], c.holders[name] = made, Holder{at.VHost, at.Exchange, true}
+	c.result.Channels[name], c.holders[name] = made, Holder{at.VHost, at.Exchange, true}
 }
 
 // fallbacks resolves the dead-letter or alternate exchange of each imported channel to a Leat channel name. Call it
 // after all channels have been named.
 func (c *converter) fallbacks() {
-	for _, name := range slices.Sorted(maps.Keys(c.made.Channels)) {
-		made := c.made.Channels[name]
+	for _, name := range slices.Sorted(maps.Keys(c.result.Channels)) {
+		made := c.result.Channels[name]
 		d := DeclarationOf(made.AMQP.VHost, name, made)
 		to := VHost{}.Translate(d).Fallback
 		fallback, exists := c.holders.Resolve(to)
@@ -231,14 +231,14 @@ func (c *converter) fallbacks() {
 		}
 		if made.AMQP.Fallback = fallback; !exists {
 			c.holders[fallback] = Holder{VHost: to.VHost, Exchange: to.Exchange}
-			c.note("is connected to "+to.label()+" once a client declares that", d.label())
+			c.warn("is connected to "+to.label()+" once a client declares that", d.label())
 		}
 	}
 }
 
-// end returns the channel for a binding's source or destination. It adds a built-in exchange on first use, because
+// bindingEndpoint returns the channel for a binding's source or destination. It adds a built-in exchange on first use, because
 // RabbitMQ's exports do not list those.
-func (c *converter) end(at Address) (string, bool) {
+func (c *converter) bindingEndpoint(at Address) (string, bool) {
 	if _, exists := c.holders.Resolve(at); !exists && at.Exchange && BuiltIn(at.Name) != "" {
 		c.channel(at, Resource{Type: BuiltIn(at.Name)}, nil)
 	}
@@ -250,21 +250,21 @@ func (c *converter) link(b Binding) {
 		return
 	}
 	about := label("binding", b.Source+" -> "+b.Destination, b.VHost)
-	source, hasSource := c.end(c.address(b.VHost, b.Source, true))
-	target, hasTarget := c.end(c.address(b.VHost, b.Destination, b.DestinationType == "exchange"))
+	source, hasSource := c.bindingEndpoint(c.address(b.VHost, b.Source, true))
+	target, hasTarget := c.bindingEndpoint(c.address(b.VHost, b.Destination, b.DestinationType == "exchange"))
 	if !hasSource || !hasTarget {
-		c.note("was left out, because one end is missing", about)
+		c.warn("was left out, because one end is missing", about)
 		return
 	}
-	match, err := Match(cmp.Or(c.made.Channels[source].Type, c.current.Channels[source].Type), b.RoutingKey, b.Arguments)
+	match, err := Match(cmp.Or(c.result.Channels[source].Type, c.current.Channels[source].Type), b.RoutingKey, b.Arguments)
 	if err != nil {
-		c.note("was left out: "+err.Error(), about)
+		c.warn("was left out: "+err.Error(), about)
 		return
 	}
 	match = Keyed(match, c.holders[source].VHost, b.RoutingKey)
 	match.Type, match.Mode = "", strings.TrimPrefix(match.Mode, catalog.AllHeaders) // omit default values
 	if made := (spec.LinkSpec{Source: source, Target: target, Match: match}); !c.links[made.Name()] {
-		c.made.Links, c.links[made.Name()] = append(c.made.Links, made), true
+		c.result.Links, c.links[made.Name()] = append(c.result.Links, made), true
 	}
 }
 

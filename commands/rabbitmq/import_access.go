@@ -15,10 +15,10 @@ import (
 // vhost returns the named virtual host in the configuration being built. On first use, it copies the host's current
 // settings.
 func (c *converter) vhost(name string) spec.VHostSpec {
-	if _, ok := c.made.VHosts[name]; !ok {
-		c.made.VHosts[name] = c.current.VHosts[name].Clone()
+	if _, ok := c.result.VHosts[name]; !ok {
+		c.result.VHosts[name] = c.current.VHosts[name].Clone()
 	}
-	return c.made.VHosts[name]
+	return c.result.VHosts[name]
 }
 
 func (c *converter) vhosts() {
@@ -39,7 +39,7 @@ func (c *converter) singleVHost() {
 	homeless := slices.ContainsFunc(slices.Concat(c.Queues, c.Exchanges), func(r Resource) bool { return r.VHost == "" }) ||
 		slices.ContainsFunc(c.Policies, func(p PolicyDefinition) bool { return p.VHost == "" })
 	if homeless && c.vhostOverride == "" && c.VHostName == "" {
-		c.note("go into /, where their policies apply to all queues; choose another with --vhost, or in the path of the request",
+		c.warn("go into /, where their policies apply to all queues; choose another with --vhost, or in the path of the request",
 			"definitions without a virtual host")
 	}
 }
@@ -52,13 +52,13 @@ func (c *converter) defaultQueueType(vhost, kind string) {
 	case classic:
 		made.DefaultQueueType = ""
 	}
-	c.made.VHosts[vhost] = made
+	c.result.VHosts[vhost] = made
 }
 
 func (c *converter) limits(limits any, about string) {
 	object, _ := limits.(map[string]any)
 	if list, _ := limits.([]any); len(object)+len(list) > 0 {
-		c.note("limits have no equivalent", about)
+		c.warn("limits have no equivalent", about)
 	}
 }
 
@@ -67,14 +67,14 @@ func (c *converter) policies() {
 		about, definition := label("policy", p.Name, p.VHost), ParseArguments(p.Definition)
 		for key, value := range definition {
 			if rule := policyEntryError(key, value); rule != "" {
-				c.note(key+" was left out: "+rule, about)
+				c.warn(key+" was left out: "+rule, about)
 				delete(definition, key)
 			}
 		}
 		made := spec.VHostPolicy{Pattern: p.Pattern, ApplyTo: p.ApplyTo, Priority: p.Priority}
 		made.Definition, _ = json.Marshal(definition) // cannot fail: the value was decoded from JSON
 		if _, invalid := newPolicy(p.Name, made); invalid != nil {
-			c.note("was left out: "+invalid.Error(), about)
+			c.warn("was left out: "+invalid.Error(), about)
 		} else {
 			c.vhost(c.targetVHost(p.VHost)).Policies[p.Name] = made
 		}
@@ -88,16 +88,16 @@ func (c *converter) users() {
 			continue
 		}
 		about := "user " + u.Name
-		users[u.Name], c.made.Users = spec.UserSettings{}, users
+		users[u.Name], c.result.Users = spec.UserSettings{}, users
 		for tag := range strings.FieldsFuncSeq(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }) {
 			if tag == "administrator" { // map to Leat's admin role, since RabbitMQ administrators can grant themselves any right
 				users[u.Name] = spec.UserSettings{Role: catalog.RoleAdmin}
-				c.note("is an administrator, with all rights in all virtual hosts", about)
+				c.warn("is an administrator, with all rights in all virtual hosts", about)
 			} else if u.Tags != nil && tag != "management" {
-				c.note("the tag "+tag+" was left out", about)
+				c.warn("the tag "+tag+" was left out", about)
 			}
 		}
-		c.note("passwords are left out: make a token with leat token create", about)
+		c.warn("passwords are left out: make a token with leat token create", about)
 		c.limits(u.Limits, about)
 	}
 	for _, p := range c.Permissions {
@@ -105,7 +105,7 @@ func (c *converter) users() {
 		if _, exists := c.current.Users[p.User]; listed || exists {
 			c.permission(p)
 		} else {
-			c.note("was left out, because the user is missing", label("permission of", p.User, p.VHost))
+			c.warn("was left out, because the user is missing", label("permission of", p.User, p.VHost))
 		}
 	}
 }
@@ -115,7 +115,7 @@ func (c *converter) permission(p PermissionDefinition) {
 	for op := range patterns {
 		patterns[op] = c.withoutTopics(p, Operation(op), patterns[op], about)
 		if _, err := Compile(patterns[op]); err != nil {
-			c.note(Operation(op).String()+" was left out: "+err.Error(), about)
+			c.warn(Operation(op).String()+" was left out: "+err.Error(), about)
 			patterns[op] = ""
 		}
 	}
@@ -130,7 +130,7 @@ func (c *converter) withoutTopics(p PermissionDefinition, op Operation, pattern,
 		keys := []string{".*", t.Write, t.Read}[op]
 		if t.User == p.User && t.VHost == p.VHost && pattern != "" && !slices.Contains([]string{".*", "^.*", "^.*$"}, keys) {
 			excluded = append(excluded, regexp.QuoteMeta(t.Exchange))
-			c.note(op.String()+" excludes "+t.Exchange+", because topic permissions have no equivalent", about)
+			c.warn(op.String()+" excludes "+t.Exchange+", because topic permissions have no equivalent", about)
 		}
 	}
 	if excluded == nil {

@@ -12,22 +12,22 @@ import (
 )
 
 const (
-	maxPattern  = 16 << 10
-	maxRepeated = 2000 // maximum instructions that counted repetitions may expand to in the linear-time regexp engine
-	matchWithin = time.Second
+	maxPattern   = 16 << 10
+	maxRepeated  = 2000 // maximum instructions that counted repetitions may expand to in the linear-time regexp engine
+	matchTimeout = time.Second
 )
 
 // Pattern reports whether a regular expression matches a part of a name.
 type Pattern func(name string) bool
 
-func never(string) bool { return false }
+func matchNothing(string) bool { return false }
 
 // Compile reads a regular expression. RabbitMQ's are PCRE, so those with lookarounds or backreferences use a
 // backtracking engine, where a timeout counts as no match. So do those with large counted repetitions, which the linear
 // engine would write out. After an error the pattern matches nothing.
 func Compile(text string) (Pattern, error) {
 	if len(text) > maxPattern || !check.Storable(text) {
-		return never, fmt.Errorf("must be text of at most %d bytes", maxPattern)
+		return matchNothing, fmt.Errorf("must be text of at most %d bytes", maxPattern)
 	}
 	if tree, err := syntax.Parse(text, syntax.Perl); err == nil && expandedSize(tree) <= len(text)+maxRepeated {
 		if linear, err := regexp.Compile(text); err == nil {
@@ -36,12 +36,12 @@ func Compile(text string) (Pattern, error) {
 	}
 	backtracking, err := regexp2.Compile(text, regexp2.None)
 	if err != nil {
-		return never, fmt.Errorf("must be a regular expression: %w", err)
+		return matchNothing, fmt.Errorf("must be a regular expression: %w", err)
 	}
 	if posixClass.MatchString(text) { // the backtracking engine would read a POSIX class as a list of characters
-		return never, fmt.Errorf("cannot combine %s with lookarounds, backreferences or large repetitions", posixClass.FindString(text))
+		return matchNothing, fmt.Errorf("cannot combine %s with lookarounds, backreferences or large repetitions", posixClass.FindString(text))
 	}
-	backtracking.MatchTimeout = matchWithin
+	backtracking.MatchTimeout = matchTimeout
 	return func(name string) bool {
 		matches, err := backtracking.MatchString(name)
 		return matches && err == nil

@@ -73,9 +73,9 @@ func Inequivalent(exchange bool, received, current map[string]any) string {
 	return ""
 }
 
-// temporaryFor is the idle timeout of an exclusive or auto-delete queue, which deletes it if its broker was killed. A
+// temporaryQueueIdleTimeout is the idle timeout of an exclusive or auto-delete queue, which deletes it if its broker was killed. A
 // live connection marks the queue as used four times per timeout.
-const temporaryFor = spec.Duration(40 * time.Second)
+const temporaryQueueIdleTimeout = spec.Duration(40 * time.Second)
 
 // Declaration is what a client or a definitions file says about a queue or an exchange.
 type Declaration struct {
@@ -125,7 +125,7 @@ func (v VHost) Translate(d Declaration) Translation {
 		t.Fallback = Address{d.VHost, strings.TrimPrefix(fallback, Prefix(d.VHost)), false}
 	}
 	if (d.Exclusive || d.AutoDelete) && t.Settings.DeleteAfter == nil { // set an idle timeout, so that other brokers delete the queue if the owning broker dies
-		t.Settings.DeleteAfter = new(temporaryFor)
+		t.Settings.DeleteAfter = new(temporaryQueueIdleTimeout)
 	}
 	return t
 }

@@ -40,7 +40,7 @@ func NewVHost(name string, s spec.VHostSpec) (VHost, error) {
 	}
 	for user, p := range s.Permissions {
 		f.Label("permissions", user)
-		patterns := [3]Pattern{never, never, never}
+		patterns := [3]Pattern{matchNothing, matchNothing, matchNothing}
 		for op, text := range []string{p.Configure, p.Write, p.Read} {
 			if pattern, err := Compile(text); err != nil {
 				f.Invalid(-1, "permissions."+user+"."+Operation(op).String(), "%v", err)

@@ -34,7 +34,7 @@ func NewEraser(ctx context.Context, log ErasingLog, location string) (*Eraser, e
 	if err != nil {
 		return nil, err
 	}
-	e := &Eraser{log: log, location: location, session: erase.NewSession(log, dir), guard: ownerGuard{from: log, erasing: true}}
+	e := &Eraser{log: log, location: location, session: erase.NewSession(log, dir), guard: ownerGuard{from: log, allowClosed: true}}
 	if err := e.session.Reader.Pin(ctx); err != nil {
 		return nil, err
 	}
@@ -216,14 +216,14 @@ func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, e
 			return false, cmp.Or(err, damage)
 		}
 	}
-	return (&ownerGuard{from: from, erasing: true}).probe(ctx, store, &m)
+	return (&ownerGuard{from: from, allowClosed: true}).probe(ctx, store, &m)
 }
 
 // EraseClosed erases messages, and other data that matches a selection, in an archive that the log no longer appends
 // to. It also completes an interrupted call. The log's other erasures do not apply, because the log may have diverged
 // from the archive. Each rewritten file gets a receipt.
 func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
-	err = (&ownerGuard{from: from, erasing: true}).edit(ctx, dir, func(dir storage.Store, m *layout.Manifest) error {
+	err = (&ownerGuard{from: from, allowClosed: true}).edit(ctx, dir, func(dir storage.Store, m *layout.Manifest) error {
 		w := erase.Locked(m, from, dir)
 		defer w.Close()
 		left, err = w.EraseClosed(ctx, from, ids, &r)

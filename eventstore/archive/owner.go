@@ -27,8 +27,8 @@ type Database struct {
 	Now         time.Time           // by the database's clock
 }
 
-// identified is a Source that knows its database. Other Sources are not checked against an archive's owner.
-type identified interface {
+// identifiedSource is a Source that knows its database. Other Sources are not checked against an archive's owner.
+type identifiedSource interface {
 	Database(ctx context.Context) (Database, error)
 }
 
@@ -43,11 +43,11 @@ func foreignArchiveError(dir storage.Store, why, takeover string) error {
 // ownerGuard decides whether a database may write to an archive. The manifest has to name the database as its owner. A
 // block-level clone has the ID of its original, so the log also has to agree with the files.
 type ownerGuard struct {
-	from     Source
-	db       *Database // nil if the source does not know it
-	erasing  bool      // admit a closed archive too
-	existing bool      // do not create an archive
-	force    bool      // take the archive over
+	from        Source
+	db          *Database // nil if the source does not know it
+	allowClosed bool      // admit a closed archive too
+	mustExist   bool      // do not create an archive
+	force       bool      // take the archive over
 
 	matchedDigest string // digest of the last manifest that agreed with the log
 	closed        bool   // the log cannot continue that manifest
@@ -55,7 +55,7 @@ type ownerGuard struct {
 
 // admit returns the archive's owner from now on, or an error unless that is the guard's database. It writes nothing.
 func (g *ownerGuard) admit(ctx context.Context, dir storage.Store, m *layout.Manifest) (layout.Owner, error) {
-	if source, ok := g.from.(identified); ok && g.db == nil {
+	if source, ok := g.from.(identifiedSource); ok && g.db == nil {
 		db, err := source.Database(ctx)
 		if err != nil {
 			return m.Owner, fmt.Errorf("ask which database this is: %w", err)
@@ -64,7 +64,7 @@ func (g *ownerGuard) admit(ctx context.Context, dir storage.Store, m *layout.Man
 	}
 	next := m.Owner
 	switch db := g.db; {
-	case db == nil && !g.erasing:
+	case db == nil && !g.allowClosed:
 		return next, nil
 	case db == nil, db.ID != "" && db.ID == next.Database && !g.force && !db.TakenOverAt.After(next.Since):
 	case g.force && db.ID == "":
@@ -104,7 +104,7 @@ func (g *ownerGuard) compare(ctx context.Context, dir storage.Store, m *layout.M
 	}
 	page, err := g.from.Verify(ctx, m.End())
 	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= m.Last()
-	if g.closed = err != nil || len(page.Faults) > 0; err != nil && g.erasing { // retention may have overtaken the archive
+	if g.closed = err != nil || len(page.Faults) > 0; err != nil && g.allowClosed { // retention may have overtaken the archive
 		if dropped, _ := writer.LastDropped(ctx, g.from); dropped > m.Last() {
 			err = nil
 		}
@@ -113,12 +113,12 @@ func (g *ownerGuard) compare(ctx context.Context, dir storage.Store, m *layout.M
 	defer w.Close()
 	switch {
 	case err != nil:
-	case g.erasing && g.closed:
+	case g.allowClosed && g.closed:
 		err = checkSameLog(ctx, w)
-	case !g.erasing && !diverged && slices.ContainsFunc(m.Files, func(f layout.File) bool { return f.Receipt != "" }):
+	case !g.allowClosed && !diverged && slices.ContainsFunc(m.Files, func(f layout.File) bool { return f.Receipt != "" }):
 		err = checkErasures(ctx, w)
 	}
-	if err == nil && diverged && (!g.erasing || !confirmed) {
+	if err == nil && diverged && (!g.allowClosed || !confirmed) {
 		err = foreignArchiveError(dir, "the log does not continue this archive, which has events of another log, of a clone, or from before a restore",
 			"run leat archive --takeover --to "+dir.String()+" if you only want to erase in it")
 	}
@@ -149,7 +149,7 @@ func checkErasures(ctx context.Context, w *erase.Session) error {
 // TakeOver makes the source's database the owner of one archive of its log, which the former owner loses. If the archive
 // has events that the log lacks, the database can then erase in it, but not append to it.
 func TakeOver(ctx context.Context, from Source, location string) error {
-	g := &ownerGuard{from: from, erasing: true, force: true, existing: true}
+	g := &ownerGuard{from: from, allowClosed: true, force: true, mustExist: true}
 	return g.edit(ctx, location, func(storage.Store, *layout.Manifest) error { return nil })
 }
 
@@ -191,7 +191,7 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 	}
 	if !moving {
 		f.previousLocation, err = "", f.manifest.CheckEnd(archivedTo)
-	} else if len(f.manifest.Files) == 0 && restored <= archivedTo && !f.lostFormer(ctx) { // probably a mistyped location
+	} else if len(f.manifest.Files) == 0 && restored <= archivedTo && !f.formerArchiveTakenOver(ctx) { // probably a mistyped location
 		err = fmt.Errorf("there is no archive here, and the log already has one in %s: correct --archive, copy the archive here, "+
 			"or start a broker once with --archive off to give up the former one", f.previousLocation)
 	}
@@ -212,8 +212,8 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 	return errors.Join(err, eventstore.FromPg(failure))
 }
 
-// lostFormer reports whether another database has written to the former archive, so that this one needs a new location.
-func (f *Follower) lostFormer(ctx context.Context) bool {
+// formerArchiveTakenOver reports whether another database has written to the former archive, so that this one needs a new location.
+func (f *Follower) formerArchiveTakenOver(ctx context.Context) bool {
 	var m layout.Manifest
 	dir, err := storage.At(ctx, f.previousLocation)
 	if err == nil {
@@ -253,7 +253,7 @@ func (g *ownerGuard) edit(ctx context.Context, location string, change func(dir 
 	if err == nil {
 		m, err = layout.ReadManifest(dir)
 	}
-	if err == nil && g.existing && len(m.Files) == 0 {
+	if err == nil && g.mustExist && len(m.Files) == 0 {
 		err = layout.CheckFilled(dir)
 	} else if err == nil {
 		_, err = g.admit(ctx, dir, &m) // a database that is refused must not even take the lock

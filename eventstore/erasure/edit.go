@@ -89,8 +89,8 @@ func (d *Edit) change(data any) {
 		return
 	}
 	last := d.Path[len(d.Path)-1]
-	parent := at(data, d.Path[:len(d.Path)-1]...)
-	target := at(parent, last)
+	parent := valueAtPath(data, d.Path[:len(d.Path)-1]...)
+	target := valueAtPath(parent, last)
 	object, _ := parent.(map[string]any)
 	switch {
 	case target == nil:
@@ -115,7 +115,7 @@ func (d *Edit) change(data any) {
 		object[last] = decode(d.Value)
 	default:
 		if items, ok := parent.([]any); ok {
-			items[number(last)] = decode(d.Value)
+			items[asNumber(last)] = decode(d.Value)
 		}
 	}
 }
@@ -125,13 +125,13 @@ func KeysOf(e *wire.Event) []string {
 	keys := make([]string, len(e.Messages))
 	var listed any
 	if e.RoutingKey == nil {
-		listed = at(decode(e.Data), "keys")
+		listed = valueAtPath(decode(e.Data), "keys")
 	}
 	for i := range keys {
 		if e.RoutingKey != nil {
 			keys[i] = *e.RoutingKey
 		} else {
-			keys[i] = text(at(listed, strconv.Itoa(i)))
+			keys[i] = asText(valueAtPath(listed, strconv.Itoa(i)))
 		}
 	}
 	return keys
@@ -147,8 +147,8 @@ func decode(raw []byte) (value any) {
 	return value
 }
 
-// at returns the element at a path in decoded JSON, or nil, like PostgreSQL's #> operator.
-func at(value any, path ...string) any {
+// valueAtPath returns the element at a path in decoded JSON, or nil, like PostgreSQL's #> operator.
+func valueAtPath(value any, path ...string) any {
 	for _, step := range path {
 		switch v := value.(type) {
 		case map[string]any:
@@ -166,8 +166,8 @@ func at(value any, path ...string) any {
 	return value
 }
 
-// text returns a decoded JSON string or number as text, and "" for any other value.
-func text(value any) string {
+// asText returns a decoded JSON string or number as text, and "" for any other value.
+func asText(value any) string {
 	if n, ok := value.(json.Number); ok {
 		return n.String()
 	}
@@ -175,16 +175,16 @@ func text(value any) string {
 	return s
 }
 
-// number returns an integer that may be written as a string, or -1.
-func number(value any) int64 {
-	n, err := strconv.ParseInt(text(value), 10, 64)
+// asNumber returns an integer that may be written as a string, or -1.
+func asNumber(value any) int64 {
+	n, err := strconv.ParseInt(asText(value), 10, 64)
 	if err != nil {
 		return -1
 	}
 	return n
 }
 
-func list(value any) []any {
+func asList(value any) []any {
 	items, _ := value.([]any)
 	return items
 }

@@ -83,7 +83,7 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 		p.places[place] = &Message{Place: place}
 	}
 	for _, e := range s.events {
-		p.spareSealedProducers(e)
+		p.exemptSealedProducers(e)
 	}
 	for _, position := range slices.Sorted(maps.Keys(s.events)) {
 		p.plan(s.events[position])
@@ -98,30 +98,30 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 func (p *planner) plan(e *event) {
 	switch e.kind {
 	case eventstore.MessagePublished:
-		p.published(e)
+		p.planPublished(e)
 	case eventstore.MessageCopied:
-		p.copied(e)
+		p.planCopied(e)
 	case eventstore.MessageDelivered:
 		p.edit(e, fieldKeys, Edit{Op: OpRoutingKey})
 	case eventstore.StreamIndexed:
 		p.indexed(e)
 	case eventstore.PointAltered:
-		if p.places[Place{e.channel, number(at(e.data, "failures", "offset"))}] != nil {
+		if p.places[Place{e.channel, asNumber(valueAtPath(e.data, "failures", "offset"))}] != nil {
 			p.blank(e)
 		}
-		p.paused(e, e.channel, "paused")
+		p.planPaused(e, e.channel, "paused")
 	case eventstore.MirrorSkipped:
-		offset := number(at(e.data, "offset"))
+		offset := asNumber(valueAtPath(e.data, "offset"))
 		if p.places[Place{e.channel, offset}] != nil || (e.channel == "" && p.events[eventstore.Position(offset)] != nil) {
 			p.blank(e)
 		}
 	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped:
-		if p.events[eventstore.Position(number(at(e.data, "position")))] != nil {
+		if p.events[eventstore.Position(asNumber(valueAtPath(e.data, "position")))] != nil {
 			p.blank(e)
 		}
 	case eventstore.LogDropped:
-		for i, point := range list(at(e.data, "points")) {
-			p.paused(e, p.channel(at(point, "channel_id")), "points", strconv.Itoa(i), "paused")
+		for i, point := range asList(valueAtPath(e.data, "points")) {
+			p.planPaused(e, p.channel(valueAtPath(point, "channel_id")), "points", strconv.Itoa(i), "paused")
 		}
 	case eventstore.ProducerAdvanced, eventstore.ScheduleDeclared, eventstore.ConfigApplied, eventstore.CatalogSnapshot:
 		p.eachProducer(e, func(channel string, path ...string) { p.producer(e, channel, path) })
@@ -158,33 +158,33 @@ func set(value any, path ...string) Edit {
 
 func remove(path ...string) Edit { return Edit{Op: OpData, Path: slices.Clone(path)} }
 
-func with(path []string, more ...string) []string { return slices.Concat(path, more) }
+func appendPath(path []string, more ...string) []string { return slices.Concat(path, more) }
 
 // blank replaces the texts of an event that may quote a message.
 func (p *planner) blank(e *event) {
 	for _, name := range kinds.Of(e.kind).Texts {
-		if was := text(at(e.data, name)); was != "" && was != erasedText {
+		if was := asText(valueAtPath(e.data, name)); was != "" && was != erasedText {
 			p.edit(e, fieldReasons, set(erasedText, name))
 		}
 	}
 }
 
-func (p *planner) published(e *event) {
+func (p *planner) planPublished(e *event) {
 	if e.key != "" {
 		p.edit(e, fieldKeys, Edit{Op: OpRoutingKey, Value: json.RawMessage(`""`)})
-		if at(e.data, "keyVersion") != nil {
+		if valueAtPath(e.data, "keyVersion") != nil {
 			p.edit(e, fieldKeys, remove("keyVersion"))
 		}
 	}
 	if e.hasContentType {
 		p.edit(e, fieldTypes, Edit{Op: OpContentType})
 	}
-	if id := text(at(e.data, "dedupId")); id != "" && p.edit(e, fieldDedup, remove("dedupId")) {
+	if id := asText(valueAtPath(e.data, "dedupId")); id != "" && p.edit(e, fieldDedup, remove("dedupId")) {
 		p.renames[Rename{Table: "dedup", Channel: e.channel, Old: id, Message: e.ids[0]}] = true
 	}
 }
 
-func (p *planner) copied(e *event) {
+func (p *planner) planCopied(e *event) {
 	var keyed []int
 	for i, id := range e.ids {
 		if m := p.messages[id]; m != nil && m.Key != "" {
@@ -193,7 +193,7 @@ func (p *planner) copied(e *event) {
 	}
 	if keyed != nil {
 		p.edit(e, fieldKeys, Edit{Op: OpKeys, Indexes: keyed})
-		if at(e.data, "keyVersions") != nil {
+		if valueAtPath(e.data, "keyVersions") != nil {
 			p.edit(e, fieldKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: keyed})
 		}
 	}
@@ -210,8 +210,8 @@ func (p *planner) copied(e *event) {
 // indexed edits a stream.indexed event: it clears the per-key version of each message whose routing key is erased.
 func (p *planner) indexed(e *event) {
 	var unkeyed []int
-	first := number(at(e.data, "offset"))
-	for i := range list(at(e.data, "keyVersions")) {
+	first := asNumber(valueAtPath(e.data, "offset"))
+	for i := range asList(valueAtPath(e.data, "keyVersions")) {
 		if m := p.places[Place{e.channel, first + int64(i)}]; m != nil && m.Key != "" && !m.Sealed {
 			unkeyed = append(unkeyed, i)
 		}
@@ -224,10 +224,10 @@ func (p *planner) indexed(e *event) {
 // stoppedReason matches the reason that leat_core.count_failure records when it pauses a point.
 var stoppedReason = regexp.MustCompile(`^offset (\d+) failed[^:]*: `)
 
-func (p *planner) paused(e *event, channel string, path ...string) {
-	was := text(at(e.data, path...))
+func (p *planner) planPaused(e *event, channel string, path ...string) {
+	was := asText(valueAtPath(e.data, path...))
 	m := stoppedReason.FindStringSubmatch(was)
-	if m == nil || p.places[Place{channel, number(m[1])}] == nil || was == m[0]+erasedText {
+	if m == nil || p.places[Place{channel, asNumber(m[1])}] == nil || was == m[0]+erasedText {
 		return
 	}
 	if p.edit(e, fieldReasons, set(m[0]+erasedText, path...)) {
@@ -240,7 +240,7 @@ func (p *planner) paused(e *event, channel string, path ...string) {
 func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	if e.key != "" && e.ids == nil {
 		edits := []Edit{{Op: OpRoutingKey}}
-		if e.kind == eventstore.CircuitOpened && at(e.data, "by") == "hand" {
+		if e.kind == eventstore.CircuitOpened && valueAtPath(e.data, "by") == "hand" {
 			edits = append(edits, set(erasedText, "reason"))
 		}
 		visit(Key{e.channel, e.key}, edits...)
@@ -248,13 +248,13 @@ func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	if e.kind != eventstore.LogDropped {
 		return
 	}
-	for i, circuit := range list(at(e.data, "circuits")) {
+	for i, circuit := range asList(valueAtPath(e.data, "circuits")) {
 		path := []string{"circuits", strconv.Itoa(i)}
-		visit(Key{s.channel(at(circuit, "channel_id")), text(at(circuit, "routing_key"))},
-			remove(with(path, "routing_key")...), remove(with(path, "reason")...))
+		visit(Key{s.channel(valueAtPath(circuit, "channel_id")), asText(valueAtPath(circuit, "routing_key"))},
+			remove(appendPath(path, "routing_key")...), remove(appendPath(path, "reason")...))
 	}
-	for _, id := range namesOf(at(e.data, "keyVersions")) {
-		for _, name := range namesOf(at(e.data, "keyVersions", id)) {
+	for _, id := range namesOf(valueAtPath(e.data, "keyVersions")) {
+		for _, name := range namesOf(valueAtPath(e.data, "keyVersions", id)) {
 			visit(Key{s.channel(id), name})
 		}
 	}
@@ -268,7 +268,7 @@ func (p *planner) mustForgetKey(k Key) bool {
 	if p.sealedKeys[k] {
 		p.sealed[fieldKeys] = true
 	}
-	return !p.held[k] && !p.sealedKeys[k]
+	return !p.heldKeys[k] && !p.sealedKeys[k]
 }
 
 func (p *planner) forgetKeys(e *event) {
@@ -277,8 +277,8 @@ func (p *planner) forgetKeys(e *event) {
 			p.edit(e, fieldKeys, edits...)
 		}
 	})
-	for _, id := range namesOf(at(e.data, "keyVersions")) {
-		names := namesOf(at(e.data, "keyVersions", id))
+	for _, id := range namesOf(valueAtPath(e.data, "keyVersions")) {
+		names := namesOf(valueAtPath(e.data, "keyVersions", id))
 		d := Edit{Op: OpMembers, Path: []string{"keyVersions", id}, Size: len(names)}
 		for i, name := range names {
 			if p.mustForgetKey(Key{p.channel(id), name}) {
@@ -297,26 +297,26 @@ func (s *Subject) eachProducer(e *event, visit func(channel string, path ...stri
 		visit(e.channel)
 	}
 	for i, row := range rowsOf(e, "stream_producers") {
-		visit(s.channel(at(row, "channel_id")), "rows", strconv.Itoa(i))
+		visit(s.channel(valueAtPath(row, "channel_id")), "rows", strconv.Itoa(i))
 	}
 }
 
-// spareSealedProducers exempts a producer from pseudonymization if it appears in an event that an earlier release has
+// exemptSealedProducers exempts a producer from pseudonymization if it appears in an event that an earlier release has
 // sealed against edits. Otherwise its state would be split between two names.
-func (p *planner) spareSealedProducers(e *event) {
+func (p *planner) exemptSealedProducers(e *event) {
 	p.eachProducer(e, func(channel string, path ...string) {
-		if k := (Key{channel, text(at(e.data, with(path, "producer")...))}); e.sealed && p.producers[k] {
+		if k := (Key{channel, asText(valueAtPath(e.data, appendPath(path, "producer")...))}); e.sealed && p.producers[k] {
 			p.sealed[fieldProducers], p.producers[k] = true, false
 		}
 	})
 }
 
 func (p *planner) producer(e *event, channel string, path []string) {
-	name, seq := text(at(e.data, with(path, "producer")...)), text(at(e.data, with(path, "seq")...))
-	if alias := p.pseudonym(name); p.producers[Key{channel, name}] && p.edit(e, fieldProducers, set(alias, with(path, "producer")...)) {
+	name, seq := asText(valueAtPath(e.data, appendPath(path, "producer")...)), asText(valueAtPath(e.data, appendPath(path, "seq")...))
+	if alias := p.pseudonym(name); p.producers[Key{channel, name}] && p.edit(e, fieldProducers, set(alias, appendPath(path, "producer")...)) {
 		p.renames[Rename{Table: "producers", Channel: channel, Old: name, New: alias}] = true
 	}
-	if name == "" && seq != "" && p.sequences[Key{channel, seq}] && p.edit(e, fieldProducers, set("", with(path, "seq")...)) {
+	if name == "" && seq != "" && p.sequences[Key{channel, seq}] && p.edit(e, fieldProducers, set("", appendPath(path, "seq")...)) {
 		p.renames[Rename{Table: "sequences", Channel: channel, Old: seq}] = true
 	}
 }
@@ -325,8 +325,8 @@ func (p *planner) pseudonym(name string) string { return cmp.Or(p.pseudonyms[nam
 
 // rowsOf returns the rows of a catalog table, if the event holds a page of that table's snapshot.
 func rowsOf(e *event, table string) []any {
-	if e.kind != eventstore.CatalogSnapshot || at(e.data, "table") != table {
+	if e.kind != eventstore.CatalogSnapshot || valueAtPath(e.data, "table") != table {
 		return nil
 	}
-	return list(at(e.data, "rows"))
+	return asList(valueAtPath(e.data, "rows"))
 }

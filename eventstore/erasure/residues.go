@@ -23,7 +23,7 @@ func (s *Subject) Residues(upTo eventstore.Position) []Residue {
 		if eventstore.Position(m.ID) > upTo {
 			continue
 		}
-		if m.Key != "" && !s.held[Key{m.Channel, m.Key}] {
+		if m.Key != "" && !s.heldKeys[Key{m.Channel, m.Key}] {
 			all[Residue{Kind: "key", Channel: m.Channel, Name: m.Key}] = true
 		}
 		if m.Offset >= 0 {

@@ -19,30 +19,30 @@ const scheduleHeader = "leat-schedule"
 // definition is a schedule's message in normalized form, so that it compares equal wherever it appears in the log.
 type definition struct{ name, key, payload, headers string }
 
-// scheduled is one occurrence of a schedule's definition in an event.
-type scheduled struct {
+// scheduleVersion is one occurrence of a schedule's definition in an event.
+type scheduleVersion struct {
 	definition
-	channel string
-	headers map[string]any
-	since   eventstore.Position
-	listed  bool // found in an applied configuration, from which the actual schedule may differ
-	edits   []Edit
+	channel           string
+	headers           map[string]any
+	since             eventstore.Position
+	fromConfiguration bool // found in an applied configuration, from which the actual schedule may differ
+	edits             []Edit
 }
 
 // schedules decides which schedule definitions to erase: those that match the erasure's selection, and those that
 // published an erased message. A schedule's current definition is kept, because it still needs it to run.
 type schedules struct {
 	runs   map[eventstore.Position]string // name of the schedule that published each message
-	live   map[string]*scheduled          // current definition of each schedule; nil if it was deleted
+	live   map[string]*scheduleVersion    // current definition of each schedule; nil if it was deleted
 	erased map[definition]bool
 }
 
 // learn tracks the schedules in an event, and reports whether the event needs no further processing.
 func (c *schedules) learn(s *Subject, e *event) (done bool) {
-	name := text(at(e.data, "schedule"))
+	name := asText(valueAtPath(e.data, "schedule"))
 	switch e.kind {
 	case eventstore.ScheduleAdvanced:
-		if id := number(at(e.data, "message_id")); s.origins[eventstore.MessageID(id)] {
+		if id := asNumber(valueAtPath(e.data, "message_id")); s.origins[eventstore.MessageID(id)] {
 			c.runs[eventstore.Position(id)] = name
 		}
 	case eventstore.ScheduleDeleted:
@@ -79,48 +79,48 @@ func (s *Subject) SetSchedules(rows json.RawMessage) {
 // Follow extends an earlier erasure: schedule definitions that it removed from one event are erased wherever else they
 // occur.
 func (s *Subject) Follow(before, after *wire.Event) {
-	definitions := func(e *wire.Event) []*scheduled {
+	definitions := func(e *wire.Event) []*scheduleVersion {
 		return s.definitions(&event{kind: eventstore.Kind(e.Kind), data: decode(e.Data)})
 	}
 	left := definitions(after)
 	for _, d := range definitions(before) {
-		if !slices.ContainsFunc(left, func(l *scheduled) bool { return l.definition == d.definition }) {
+		if !slices.ContainsFunc(left, func(l *scheduleVersion) bool { return l.definition == d.definition }) {
 			s.schedules.erased[d.definition] = true
 		}
 	}
 }
 
 // definitions returns the schedule definitions in an event that have not been erased yet.
-func (s *Subject) definitions(e *event) (all []*scheduled) {
-	add := func(d *scheduled, name string, key, headers any, payload []byte) {
+func (s *Subject) definitions(e *event) (all []*scheduleVersion) {
+	add := func(d *scheduleVersion, name string, key, headers any, payload []byte) {
 		d.headers, _ = headers.(map[string]any)
 		if erased := len(d.headers) == 1 && d.headers["leat-erased"] == true; !erased {
-			d.definition = definition{name, text(key), canonical(payload), canonical(appendJSONB(nil, d.headers))}
+			d.definition = definition{name, asText(key), canonical(payload), canonical(appendJSONB(nil, d.headers))}
 			all = append(all, d)
 		}
 	}
-	if encoded, has := at(e.data, "payload").(string); has && e.kind == eventstore.ScheduleDeclared {
+	if encoded, has := valueAtPath(e.data, "payload").(string); has && e.kind == eventstore.ScheduleDeclared {
 		payload, _ := base64.StdEncoding.DecodeString(encoded) // cannot fail: PostgreSQL has already decoded it
-		add(&scheduled{channel: e.channel, since: e.position, edits: emptied("")},
-			text(at(e.data, "schedule")), at(e.data, "routing_key"), at(e.data, "headers"), payload)
+		add(&scheduleVersion{channel: e.channel, since: e.position, edits: blankingEdits("")},
+			asText(valueAtPath(e.data, "schedule")), valueAtPath(e.data, "routing_key"), valueAtPath(e.data, "headers"), payload)
 	}
 	for i, row := range rowsOf(e, "schedules") {
-		payload, _ := hex.DecodeString(strings.TrimPrefix(text(at(row, "payload")), `\x`)) // cannot fail: PostgreSQL encoded it
-		add(&scheduled{channel: s.channel(at(row, "channel_id")), since: eventstore.Position(number(at(e.data, "as_of"))), edits: emptied(`\x`, "rows", strconv.Itoa(i))},
-			text(at(row, "name")), at(row, "routing_key"), at(row, "headers"), payload)
+		payload, _ := hex.DecodeString(strings.TrimPrefix(asText(valueAtPath(row, "payload")), `\x`)) // cannot fail: PostgreSQL encoded it
+		add(&scheduleVersion{channel: s.channel(valueAtPath(row, "channel_id")), since: eventstore.Position(asNumber(valueAtPath(e.data, "as_of"))), edits: blankingEdits(`\x`, "rows", strconv.Itoa(i))},
+			asText(valueAtPath(row, "name")), valueAtPath(row, "routing_key"), valueAtPath(row, "headers"), payload)
 	}
 	path, ok := configurationOf(e)
-	path = with(path, "configuration", "schedules")
-	for _, name := range namesOf(at(e.data, path...)) {
-		spec := at(e.data, with(path, name)...)
-		payload := appendJSONB(nil, at(spec, "payload"))
-		if encoded, has := at(spec, "payloadBase64").(string); has {
+	path = appendPath(path, "configuration", "schedules")
+	for _, name := range namesOf(valueAtPath(e.data, path...)) {
+		spec := valueAtPath(e.data, appendPath(path, name)...)
+		payload := appendJSONB(nil, valueAtPath(spec, "payload"))
+		if encoded, has := valueAtPath(spec, "payloadBase64").(string); has {
 			payload, _ = base64.StdEncoding.DecodeString(encoded) // cannot fail: the broker encoded it
 		}
 		// Remove the whole entry. Otherwise reapplying the configuration would declare a schedule without a message.
 		if ok {
-			add(&scheduled{channel: text(at(spec, "channel")), since: e.position, listed: true, edits: []Edit{remove(with(path, name)...)}},
-				name, at(spec, "routingKey"), at(spec, "headers"), payload)
+			add(&scheduleVersion{channel: asText(valueAtPath(spec, "channel")), since: e.position, fromConfiguration: true, edits: []Edit{remove(appendPath(path, name)...)}},
+				name, valueAtPath(spec, "routingKey"), valueAtPath(spec, "headers"), payload)
 		}
 	}
 	return all
@@ -134,10 +134,10 @@ func configurationOf(e *event) (path []string, ok bool) {
 	return nil, e.kind == eventstore.ConfigApplied
 }
 
-func emptied(payload string, path ...string) []Edit {
+func blankingEdits(payload string, path ...string) []Edit {
 	return []Edit{
-		set("", with(path, "routing_key")...), set(payload, with(path, "payload")...),
-		set(wire.ContentJSON, with(path, "content_type")...), set(map[string]any{"leat-erased": true}, with(path, "headers")...),
+		set("", appendPath(path, "routing_key")...), set(payload, appendPath(path, "payload")...),
+		set(wire.ContentJSON, appendPath(path, "content_type")...), set(map[string]any{"leat-erased": true}, appendPath(path, "headers")...),
 	}
 }
 
@@ -157,7 +157,7 @@ func (s *Subject) HasSchedules() bool {
 }
 
 func (c *schedules) choose(s *Subject) {
-	byName := map[string][]*scheduled{}
+	byName := map[string][]*scheduleVersion{}
 	for _, e := range s.events {
 		for _, d := range s.definitions(e) {
 			byName[d.name] = append(byName[d.name], d)
@@ -169,17 +169,17 @@ func (c *schedules) choose(s *Subject) {
 		}
 	}
 	for position, name := range c.runs {
-		if d := inForce(byName[name], position); d != nil {
+		if d := definitionAt(byName[name], position); d != nil {
 			c.erased[d.definition] = true
 		}
 	}
 }
 
-// inForce returns a schedule's definition as of a position. If retention has dropped it, the next one from a catalog
+// definitionAt returns a schedule's definition as of a position. If retention has dropped it, the next one from a catalog
 // snapshot is used. Definitions in applied configurations are a fallback, because earlier releases logged a schedule's
 // message only there.
-func inForce(all []*scheduled, position eventstore.Position) (found *scheduled) {
-	if own := slices.DeleteFunc(slices.Clone(all), func(d *scheduled) bool { return d.listed || d.since > position }); len(own) > 0 {
+func definitionAt(all []*scheduleVersion, position eventstore.Position) (found *scheduleVersion) {
+	if own := slices.DeleteFunc(slices.Clone(all), func(d *scheduleVersion) bool { return d.fromConfiguration || d.since > position }); len(own) > 0 {
 		all = own
 	}
 	for _, d := range all {
@@ -193,7 +193,7 @@ func inForce(all []*scheduled, position eventstore.Position) (found *scheduled) 
 	return found
 }
 
-func (c *schedules) erases(d *scheduled) bool {
+func (c *schedules) erases(d *scheduleVersion) bool {
 	live := c.live[d.name]
 	return c.erased[d.definition] && (live == nil || live.definition != d.definition)
 }
@@ -215,8 +215,8 @@ func (c *schedules) files(s *Subject) map[string]bool {
 	digests := map[string]bool{}
 	for _, e := range s.events {
 		path, ok := configurationOf(e)
-		if files := list(at(e.data, with(path, "files")...)); ok && len(files) > 0 && slices.ContainsFunc(s.definitions(e), c.erases) {
-			if digest := text(files[len(files)-1]); !isPseudonym(digest) {
+		if files := asList(valueAtPath(e.data, appendPath(path, "files")...)); ok && len(files) > 0 && slices.ContainsFunc(s.definitions(e), c.erases) {
+			if digest := asText(files[len(files)-1]); !isPseudonym(digest) {
 				digests[digest] = true
 			}
 		}
@@ -232,9 +232,9 @@ func (p *planner) schedule(e *event) {
 			edits = append(edits, d.edits...)
 		}
 	}
-	for i, digest := range list(at(e.data, with(path, "files")...)) {
-		if configured && p.files[text(digest)] {
-			edits = append(edits, set(p.pseudonym(text(digest)), with(path, "files", strconv.Itoa(i))...))
+	for i, digest := range asList(valueAtPath(e.data, appendPath(path, "files")...)) {
+		if configured && p.files[asText(digest)] {
+			edits = append(edits, set(p.pseudonym(asText(digest)), appendPath(path, "files", strconv.Itoa(i))...))
 		}
 	}
 	if edits != nil && p.edit(e, fieldSchedules, edits...) && configured {

@@ -26,9 +26,9 @@ func (s *Selection) SelectsKey(k Key) bool {
 	return s.Headers == nil && k.Name != "" && s.selects(k.Channel, k.Name, nil)
 }
 
-// shortestQuote is the minimum length at which a selected value inside a text counts as a real occurrence rather than a
+// minQuoteLength is the minimum length at which a selected value inside a text counts as a real occurrence rather than a
 // coincidence.
-const shortestQuote = 4
+const minQuoteLength = 4
 
 // Conceal removes the selected values from the reason of an erasure, because the log keeps it.
 func (s *Selection) Conceal(reason string) string {
@@ -38,11 +38,11 @@ func (s *Selection) Conceal(reason string) string {
 	}
 	for _, pair := range s.Headers {
 		for _, value := range pair[0] {
-			values = append(values, text(value))
+			values = append(values, asText(value))
 		}
 	}
 	for _, value := range values {
-		if len(value) >= shortestQuote {
+		if len(value) >= minQuoteLength {
 			reason = strings.ReplaceAll(reason, value, "***")
 		}
 	}
@@ -59,7 +59,7 @@ var decimal = regexp.MustCompile(`^-?(0|[1-9]\d{0,99})(\.\d{1,100})?$`)
 func ParseHeaders(object json.RawMessage) (wanted Headers) {
 	members := decode(object)
 	for _, name := range namesOf(members) {
-		value := at(members, name)
+		value := valueAtPath(members, name)
 		wanted = append(wanted, [2]map[string]any{{name: value}, {name: swapScalarTypes(value)}})
 	}
 	return wanted

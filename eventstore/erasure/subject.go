@@ -55,7 +55,7 @@ type Subject struct {
 	messages  map[eventstore.MessageID]*Message
 	events    map[eventstore.Position]*event
 	channels  map[string]string // maps channel IDs to names, if the events identify channels by name
-	held      map[Key]bool
+	heldKeys  map[Key]bool
 	producers map[Key]bool
 	sequences map[Key]bool // values of the Durable Streams header Stream-Seq to erase
 	schedules schedules
@@ -73,8 +73,8 @@ func NewSubject(selection Selection) *Subject {
 		selection: selection,
 		origins:   map[eventstore.MessageID]bool{}, messages: map[eventstore.MessageID]*Message{},
 		events: map[eventstore.Position]*event{}, channels: map[string]string{},
-		held: map[Key]bool{}, producers: map[Key]bool{}, sequences: map[Key]bool{}, droppedKeys: map[Key]bool{},
-		schedules: schedules{runs: map[eventstore.Position]string{}, live: map[string]*scheduled{}, erased: map[definition]bool{}},
+		heldKeys: map[Key]bool{}, producers: map[Key]bool{}, sequences: map[Key]bool{}, droppedKeys: map[Key]bool{},
+		schedules: schedules{runs: map[eventstore.Position]string{}, live: map[string]*scheduleVersion{}, erased: map[definition]bool{}},
 		claims:    claims{erased: map[claim]bool{}, recent: map[claim][]*event{}},
 	}
 }
@@ -121,12 +121,12 @@ func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
 		s.learnMessages(e, kept)
 	case eventstore.ChannelDeclared:
-		s.channels[text(at(kept.data, "id"))] = e.Channel
+		s.channels[asText(valueAtPath(kept.data, "id"))] = e.Channel
 		return
 	default:
 		for _, row := range rowsOf(kept, "channels") {
-			if id := text(at(row, "id")); s.channels[id] == "" {
-				s.channels[id] = text(at(row, "name"))
+			if id := asText(valueAtPath(row, "id")); s.channels[id] == "" {
+				s.channels[id] = asText(valueAtPath(row, "name"))
 			}
 		}
 		if s.schedules.learn(s, kept) || rowsOf(kept, "channels") != nil {
@@ -178,11 +178,11 @@ func (s *Subject) hasWithin(ends [2]eventstore.MessageID) bool {
 
 func (s *Subject) learnMessages(e *wire.Event, kept *event) {
 	kept.ids, kept.origins = slices.Clone(e.Messages), slices.Clone(e.Origins)
-	versions := at(kept.data, "keyVersions")
+	versions := valueAtPath(kept.data, "keyVersions")
 	if kept.kind == eventstore.MessagePublished {
-		kept.origins, versions = kept.ids, []any{at(kept.data, "keyVersion")}
+		kept.origins, versions = kept.ids, []any{valueAtPath(kept.data, "keyVersion")}
 		kept.hasContentType = e.ContentType != "" && e.ContentType != wire.ContentJSON
-		if name := text(at(decode(e.Headers), scheduleHeader)); name != "" {
+		if name := asText(valueAtPath(decode(e.Headers), scheduleHeader)); name != "" {
 			s.schedules.runs[e.Position] = name
 		}
 	} else {
@@ -192,7 +192,7 @@ func (s *Subject) learnMessages(e *wire.Event, kept *event) {
 		if i >= len(kept.origins) || !s.origins[kept.origins[i]] {
 			continue
 		}
-		m := &Message{Place: Place{e.Channel, -1}, ID: kept.ids[i], Key: key, Version: number(at(versions, strconv.Itoa(i))), Sealed: kept.sealed}
+		m := &Message{Place: Place{e.Channel, -1}, ID: kept.ids[i], Key: key, Version: asNumber(valueAtPath(versions, strconv.Itoa(i))), Sealed: kept.sealed}
 		if e.Offset != nil {
 			m.Offset = int64(*e.Offset) + int64(i)
 		}
@@ -203,8 +203,8 @@ func (s *Subject) learnMessages(e *wire.Event, kept *event) {
 // Blame marks a producer for erasure, given the producer.advanced event of a request that appended one of the messages.
 func (s *Subject) Blame(e *wire.Event) {
 	data := decode(e.Data)
-	if producer := text(at(data, "producer")); producer == "" {
-		s.sequences[Key{e.Channel, text(at(data, "seq"))}] = true
+	if producer := asText(valueAtPath(data, "producer")); producer == "" {
+		s.sequences[Key{e.Channel, asText(valueAtPath(data, "seq"))}] = true
 	} else if !isPseudonym(producer) {
 		s.producers[Key{e.Channel, producer}] = true
 	}
@@ -212,10 +212,10 @@ func (s *Subject) Blame(e *wire.Event) {
 
 // Hold exempts a routing key from erasure in circuit breaker state and per-key stream versions, because other messages
 // still depend on that state.
-func (s *Subject) Hold(k Key) { s.held[k] = true }
+func (s *Subject) Hold(k Key) { s.heldKeys[k] = true }
 
 // Holds reports whether Hold was called for a key.
-func (s *Subject) Holds(k Key) bool { return s.held[k] }
+func (s *Subject) Holds(k Key) bool { return s.heldKeys[k] }
 
 // Origins returns the published messages in ascending order.
 func (s *Subject) Origins() []eventstore.MessageID {
@@ -229,10 +229,10 @@ func (s *Subject) Messages() []*Message {
 		if e.kind != eventstore.StreamIndexed {
 			continue
 		}
-		first, versions := number(at(e.data, "offset")), list(at(e.data, "keyVersions"))
+		first, versions := asNumber(valueAtPath(e.data, "offset")), asList(valueAtPath(e.data, "keyVersions"))
 		for _, m := range all {
 			if i := m.Offset - first; m.Channel == e.channel && i >= 0 && i < int64(len(versions)) {
-				m.Version = number(versions[i])
+				m.Version = asNumber(versions[i])
 			}
 		}
 	}
@@ -283,7 +283,7 @@ func (s *Subject) SealedKeys() map[Key]bool {
 }
 
 // channel translates a channel ID into the identifier that the events use.
-func (s *Subject) channel(id any) string { return cmp.Or(s.channels[text(id)], text(id)) }
+func (s *Subject) channel(id any) string { return cmp.Or(s.channels[asText(id)], asText(id)) }
 
 // pseudonymPrefix begins the results of leat_core.pseudonym.
 const pseudonymPrefix = "leat-erased:"
@@ -305,7 +305,7 @@ func (s *Subject) learnRelatives(kind eventstore.Kind, e *wire.Event) {
 	default:
 		return
 	}
-	if id := number(at(decode(e.Data), field)); id > 0 {
+	if id := asNumber(valueAtPath(decode(e.Data), field)); id > 0 {
 		s.relatives = append(s.relatives, eventstore.MessageID(id))
 	}
 }

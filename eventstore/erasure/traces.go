@@ -66,12 +66,12 @@ func (s *Subject) traceState(t *Traces, e *event) {
 		t.Topics |= topicSchedules
 	}
 	_, configured := configurationOf(e) // any configuration may need an edit, as it lists the digests of earlier files
-	paused := func(point any) bool { return stoppedReason.MatchString(text(at(point, "paused"))) }
+	paused := func(point any) bool { return stoppedReason.MatchString(asText(valueAtPath(point, "paused"))) }
 	for topic, has := range map[uint]bool{
 		topicSchedules: configured || e.kind == eventstore.ScheduleDeclared,
 		topicChannels:  len(rowsOf(e, "channels")) > 0,
 		topicProducers: len(rowsOf(e, "stream_producers")) > 0,
-		topicPoints:    slices.ContainsFunc(list(at(e.data, "points")), paused),
+		topicPoints:    slices.ContainsFunc(asList(valueAtPath(e.data, "points")), paused),
 	} {
 		if has {
 			t.Topics |= topic
@@ -89,7 +89,7 @@ func (s *Subject) Traces() Traces {
 		t.Topics |= topicSchedules
 	}
 	for _, m := range s.messages {
-		if m.Key != "" && !s.held[Key{m.Channel, m.Key}] {
+		if m.Key != "" && !s.heldKeys[Key{m.Channel, m.Key}] {
 			keys[m.Key] = true
 		}
 		if m.Offset >= 0 && !streams[m.Channel] {

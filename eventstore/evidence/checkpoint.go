@@ -48,7 +48,7 @@ func (c Checkpoint) Sign(keys Keys) (string, error) {
 
 // Open verifies the signature of a checkpoint, and parses it.
 func (t *Trusted) Open(signed string) (Checkpoint, error) {
-	signed = normalized(signed)
+	signed = normalizeLineEnds(signed)
 	_, err := note.Open([]byte(signed), t.verifiers)
 	if _, unknown := errors.AsType[*note.UnverifiedNoteError](err); unknown {
 		return Checkpoint{}, ErrUnknownKey
@@ -59,15 +59,15 @@ func (t *Trusted) Open(signed string) (Checkpoint, error) {
 	return ParseCheckpoint(signed)
 }
 
-// normalized undoes what editors and shells do to line ends.
-func normalized(text string) string {
+// normalizeLineEnds undoes what editors and shells do to line ends.
+func normalizeLineEnds(text string) string {
 	return strings.TrimSpace(strings.ReplaceAll(text, "\r\n", "\n")) + "\n"
 }
 
 // ParseCheckpoint parses a checkpoint without verifying its signature. That is enough for one that
 // the caller has kept itself.
 func ParseCheckpoint(signed string) (c Checkpoint, err error) {
-	body, _, _ := strings.Cut(normalized(signed), "\n\n")
+	body, _, _ := strings.Cut(normalizeLineEnds(signed), "\n\n")
 	lines := strings.Split(body, "\n")
 	bad := errors.New("this is not a checkpoint: leat log checkpoint prints one")
 	if len(lines) < 3 {

@@ -82,7 +82,7 @@ func ParseFlowProof(text []byte) (*FlowProof, error) {
 // the message are omitted.
 func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.MessageID, since int64) (*Proof, error)) (*FlowProof, error) {
 	flow := &FlowProof{Format: FlowProofFormat}
-	var parts []part
+	var parts []flowPart
 	shown := map[domain.MessageID]bool{}
 	for i, id := range slices.Concat([]domain.MessageID{own.MessageID}, slices.Compact(slices.Sorted(slices.Values(others)))) {
 		if shown[id] {
@@ -104,7 +104,7 @@ func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.Messa
 			return nil, fmt.Errorf("the proof of message %d: %w", id, err)
 		}
 		parts = append(parts, p)
-		p.mark(shown)
+		p.markShown(shown)
 	}
 	for i, connected := range connectedParts(parts) {
 		if connected {
@@ -125,7 +125,7 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 		return VerifiedFlow{}, errors.New("the proof of a message is missing")
 	}
 	flow := VerifiedFlow{MessageID: p.Proofs[0].MessageID, Truncated: p.Truncated}
-	parts, shown := make([]part, len(p.Proofs)), map[domain.MessageID]bool{}
+	parts, shown := make([]flowPart, len(p.Proofs)), map[domain.MessageID]bool{}
 	for i, proof := range p.Proofs {
 		v, err := proof.Verify(keys, older)
 		switch {
@@ -140,7 +140,7 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 				flow.Messages = append(flow.Messages, m)
 			}
 		}
-		parts[i].mark(shown)
+		parts[i].markShown(shown)
 		flow.Proofs, flow.Truncated = append(flow.Proofs, v), flow.Truncated || v.Truncated
 	}
 	var err error
@@ -151,7 +151,7 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 		return VerifiedFlow{}, fmt.Errorf("no event connects message %d with the flow of message %d", p.Proofs[i].MessageID, flow.MessageID)
 	}
 	slices.SortFunc(flow.Messages, func(a, b VerifiedMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
-	flow.Relatives, flow.MissingCauses = directLine(parts)
+	flow.Relatives, flow.MissingCauses = directLineage(parts)
 	if older != nil {
 		flow.ErasuresSince = new(p.erasuresSince(older.Size))
 	}
@@ -172,8 +172,8 @@ func (p *FlowProof) erasuresSince(size int64) int {
 	return len(erasures)
 }
 
-// part is one family in a flow: a published message with its copies and corrections.
-type part struct {
+// flowPart is one family in a flow: a published message with its copies and corrections.
+type flowPart struct {
 	proof    *Proof
 	messages []VerifiedMessage
 	parents  map[domain.MessageID]domain.MessageID // parent of each copy that was not made directly from its origin
@@ -181,22 +181,22 @@ type part struct {
 
 // unsignedPart extracts a proof's messages and their links without checking the signature, because the proof's creator
 // has no verification key.
-func (p *Proof) unsignedPart() (part, error) {
+func (p *Proof) unsignedPart() (flowPart, error) {
 	checkpoint, err := ParseCheckpoint(p.Checkpoint)
 	if err != nil {
-		return part{}, err
+		return flowPart{}, err
 	}
 	events, err := p.VerifyEvents(checkpoint)
 	return partOf(p, events), err
 }
 
 // partOf builds a family (a message with its copies and corrections) from a proof's verified events.
-func partOf(proof *Proof, events []VerifiedEvent) part {
+func partOf(proof *Proof, events []VerifiedEvent) flowPart {
 	all := make([]*wire.Event, len(events))
 	for i := range events {
 		all[i] = &events[i].Event
 	}
-	p, relatives := part{proof: proof, parents: map[domain.MessageID]domain.MessageID{}}, family.Of(proof.MessageID, all)
+	p, relatives := flowPart{proof: proof, parents: map[domain.MessageID]domain.MessageID{}}, family.Of(proof.MessageID, all)
 	for i := range events {
 		switch e := &events[i]; e.Kind {
 		case "message.published":
@@ -232,15 +232,15 @@ func publishedBy(e *VerifiedEvent) VerifiedMessage {
 	return m
 }
 
-func (p part) mark(shown map[domain.MessageID]bool) {
+func (p flowPart) markShown(shown map[domain.MessageID]bool) {
 	shown[p.proof.MessageID] = true
 	for _, m := range p.messages {
 		shown[m.MessageID] = true
 	}
 }
 
-// names returns the IDs of the messages in this part of the flow, and of the messages that they refer to.
-func (p part) names() []domain.MessageID {
+// referencedIDs returns the IDs of the messages in this part of the flow, and of the messages that they refer to.
+func (p flowPart) referencedIDs() []domain.MessageID {
 	ids := []domain.MessageID{p.proof.MessageID}
 	for _, m := range p.messages {
 		ids = append(append(ids, m.MessageID, m.CopyOf, m.Corrects), m.CausedBy...)
@@ -250,10 +250,10 @@ func (p part) names() []domain.MessageID {
 
 // connectedParts reports for each part (a message with its copies and corrections) whether it is reachable from the
 // first part, following causal links in either direction.
-func connectedParts(parts []part) []bool {
+func connectedParts(parts []flowPart) []bool {
 	naming := map[domain.MessageID][]int{}
 	for i, p := range parts {
-		for _, id := range p.names() {
+		for _, id := range p.referencedIDs() {
 			naming[id] = append(naming[id], i)
 		}
 	}
@@ -263,7 +263,7 @@ func connectedParts(parts []part) []bool {
 			continue
 		}
 		connected[next[0]] = true
-		for _, id := range parts[next[0]].names() {
+		for _, id := range parts[next[0]].referencedIDs() {
 			next = append(next, naming[id]...)
 			delete(naming, id)
 		}

@@ -10,26 +10,26 @@ import (
 // Relatives returns the value that Verify will report as VerifiedFlow.Relatives. It needs no key, so a proof's creator
 // can see how much it discloses before handing it over.
 func (p *FlowProof) Relatives() (int, error) {
-	parts := make([]part, len(p.Proofs))
+	parts := make([]flowPart, len(p.Proofs))
 	for i, proof := range p.Proofs {
 		var err error
 		if parts[i], err = proof.unsignedPart(); err != nil {
 			return 0, fmt.Errorf("the proof of message %d: %w", proof.MessageID, err)
 		}
 	}
-	relatives, _ := directLine(parts)
+	relatives, _ := directLineage(parts)
 	return relatives, nil
 }
 
-// directLine finds the ancestors and descendants of the proof's main message. It counts the published messages in
+// directLineage finds the ancestors and descendants of the proof's main message. It counts the published messages in
 // families outside that line, and lists the ancestors that the proof lacks.
-func directLine(parts []part) (relatives int, missing []domain.MessageID) {
+func directLineage(parts []flowPart) (relatives int, missing []domain.MessageID) {
 	if len(parts) == 0 {
 		return 0, nil
 	}
 	up, down, shown := edges{}, edges{}, map[domain.MessageID]bool{}
 	for _, p := range parts {
-		p.mark(shown)
+		p.markShown(shown)
 		for _, m := range p.messages {
 			for _, from := range append([]domain.MessageID{m.CopyOf, m.Corrects, p.parents[m.MessageID]}, m.CausedBy...) {
 				if from != 0 {

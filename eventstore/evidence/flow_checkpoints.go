@@ -21,8 +21,8 @@ type Extension struct {
 	Consistency [][]byte `json:"consistency"` // RFC 6962 consistency proof, starting at the earlier checkpoint's tree size
 }
 
-// extraExtensions is how many new checkpoints may appear while a flow's consistency proofs are being collected.
-const extraExtensions = 20
+// maxNewCheckpoints is how many new checkpoints may appear while a flow's consistency proofs are being collected.
+const maxNewCheckpoints = 20
 
 // extend adds consistency proofs until every checkpoint is linked to the latest one.
 func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof, error)) error {
@@ -37,7 +37,7 @@ func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof,
 			return err
 		}
 	}
-	for left := len(open) + extraExtensions; len(open) > 1; left-- {
+	for left := len(open) + maxNewCheckpoints; len(open) > 1; left-- {
 		since := slices.Min(slices.Collect(maps.Keys(open)))
 		later, err := prove(p.Proofs[0].MessageID, since)
 		if later == nil || err != nil || left == 0 {

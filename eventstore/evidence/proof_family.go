@@ -14,7 +14,7 @@ import (
 
 // An inclusion proof shows only that an event is in the log. This file checks what the events say about each other.
 
-const resealed = "log.resealed"
+const kindResealed = "log.resealed"
 
 func rewritesOf(data []byte) ([]tree.Rewrite, error) {
 	var record tree.Resealed
@@ -27,7 +27,7 @@ func rewritesOf(data []byte) ([]tree.Rewrite, error) {
 func (p *Proof) records() (*tree.Segment, error) {
 	var all tree.Stored
 	for i := range p.Events {
-		if data := p.Events[i].Fields[tree.FieldNames[tree.Data]].Text; p.Events[i].Event.Kind == resealed && data != nil {
+		if data := p.Events[i].Fields[tree.FieldNames[tree.Data]].Text; p.Events[i].Event.Kind == kindResealed && data != nil {
 			rewrites, err := rewritesOf([]byte(*data))
 			if err != nil {
 				return nil, fmt.Errorf("event %d: %w", p.Events[i].Event.Position, err)
@@ -48,7 +48,7 @@ func checkFamily(id domain.MessageID, events []VerifiedEvent) error {
 	relatives := family.Of(id, all)
 	for _, e := range all {
 		belongs := relatives.Concerns(e)
-		if e.Kind == resealed {
+		if e.Kind == kindResealed {
 			rewrites, _ := rewritesOf(e.Data) // if the data cannot be parsed, the event is rejected as unrelated to the message
 			belongs = slices.ContainsFunc(rewrites, func(r tree.Rewrite) bool { return rewritten[r.Position] })
 		}

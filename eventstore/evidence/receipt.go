@@ -33,8 +33,8 @@ func (k Keys) Receipt(file domain.Digest) (string, error) {
 // CheckReceipt verifies that an erasure receipt names the archive file with this checksum. Unless t is nil, a trusted
 // key must have signed it.
 func (t *Trusted) CheckReceipt(receipt string, file domain.Digest) error {
-	receipt = normalized(receipt)
-	if text, _, _ := strings.Cut(receipt, "\n\n"); normalized(text) != receiptText(file) {
+	receipt = normalizeLineEnds(receipt)
+	if text, _, _ := strings.Cut(receipt, "\n\n"); normalizeLineEnds(text) != receiptText(file) {
 		return errors.New("the receipt of its erasure is about another file")
 	}
 	if t == nil {

@@ -16,18 +16,18 @@ import (
 // Text returns the content of a text file without its byte order mark, converted to UTF-8 if the mark says UTF-16.
 // Data without a mark is returned as it is.
 func Text(data []byte) []byte {
-	if orderOf(data) != nil {
+	if byteOrderOf(data) != nil {
 		if text, err := io.ReadAll(TextReader(bytes.NewReader(data))); err == nil {
 			return text
 		}
 	}
-	return bytes.TrimPrefix(data, []byte(mark))
+	return bytes.TrimPrefix(data, []byte(byteOrderMark))
 }
 
-const mark = "\ufeff"
+const byteOrderMark = "\ufeff"
 
-// orderOf returns the byte order of text that begins with a UTF-16 mark, or nil.
-func orderOf(data []byte) binary.ByteOrder {
+// byteOrderOf returns the byte order of text that begins with a UTF-16 mark, or nil.
+func byteOrderOf(data []byte) binary.ByteOrder {
 	switch string(data[:min(2, len(data))]) {
 	case "\xff\xfe":
 		return binary.LittleEndian
@@ -42,16 +42,16 @@ func orderOf(data []byte) binary.ByteOrder {
 // blocks until the first bytes arrive.
 func TextReader(r io.Reader) io.Reader {
 	from := bufio.NewReader(r)
-	head, err := from.Peek(len(mark))
-	if order := orderOf(head); order != nil {
+	head, err := from.Peek(len(byteOrderMark))
+	if order := byteOrderOf(head); order != nil {
 		_, _ = from.Discard(2) // cannot fail: the bytes are buffered
 		return &textReader{from: from, order: order, err: err}
 	}
 	if err != nil {
 		return &textReader{text: head, err: err}
 	}
-	if string(head) == mark {
-		_, _ = from.Discard(len(mark))
+	if string(head) == byteOrderMark {
+		_, _ = from.Discard(len(byteOrderMark))
 	}
 	return from
 }

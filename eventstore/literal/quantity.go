@@ -17,9 +17,9 @@ const maxQuantity = 100
 const day = 24 * time.Hour
 
 var (
-	term    = regexp.MustCompile(`^(\d+\.?\d*|\.\d+)[\s\p{Zs}]*(\pL*)[\s\p{Zs}]*`)
-	iso8601 = regexp.MustCompile(`^P((?:\d+[WD])*)(?:T((?:[\d.]+[HMS])+))?$`)
-	comma   = regexp.MustCompile(`\d,\d`)
+	termPattern       = regexp.MustCompile(`^(\d+\.?\d*|\.\d+)[\s\p{Zs}]*(\pL*)[\s\p{Zs}]*`)
+	iso8601           = regexp.MustCompile(`^P((?:\d+[WD])*)(?:T((?:[\d.]+[HMS])+))?$`)
+	digitCommaPattern = regexp.MustCompile(`\d,\d`)
 
 	durationUnits = units(map[string]time.Duration{
 		"ns": time.Nanosecond, "us µs μs": time.Microsecond, "ms msec millisecond milliseconds": time.Millisecond,
@@ -58,7 +58,7 @@ func Duration(text string) (time.Duration, error) {
 	}
 	sum := new(big.Int)
 	for first := true; first || rest != ""; first = false {
-		m := term.FindStringSubmatch(rest)
+		m := termPattern.FindStringSubmatch(rest)
 		if m == nil {
 			return 0, mismatch(want, text, "")
 		}
@@ -101,7 +101,7 @@ func Size(text string) (int64, error) {
 	if len(trimmed) > maxQuantity {
 		return 0, mismatch(want, text, "")
 	}
-	m := term.FindStringSubmatch(trimmed)
+	m := termPattern.FindStringSubmatch(trimmed)
 	if m == nil || m[0] != trimmed {
 		return 0, mismatch(want, text, "")
 	}
@@ -152,7 +152,7 @@ func Float(text string) (float64, error) {
 }
 
 func mismatch(want, text, cause string) error {
-	if len(text) <= maxQuantity && comma.MatchString(text) {
+	if len(text) <= maxQuantity && digitCommaPattern.MatchString(text) {
 		cause = "a comma could separate thousands or decimals"
 	}
 	if cause == "" {

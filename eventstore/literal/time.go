@@ -9,9 +9,9 @@ import (
 )
 
 var (
-	dateTime = regexp.MustCompile(`^(\d{4})[-/](\d\d?)[-/](\d\d?)(?:(?:T| +)(\d\d?:\d\d)(:\d\d(?:[.,]\d+)?)?)? *(Z|UTC|GMT|[+-]\d\d(?::?\d\d)?)?$`)
-	yearLast = regexp.MustCompile(`^\d\d?[-/.]\d\d?[-/.]\d\d`)
-	zoneName = regexp.MustCompile(`:\d\d *[A-Z]{3,5}$`)
+	dateTime            = regexp.MustCompile(`^(\d{4})[-/](\d\d?)[-/](\d\d?)(?:(?:T| +)(\d\d?:\d\d)(:\d\d(?:[.,]\d+)?)?)? *(Z|UTC|GMT|[+-]\d\d(?::?\d\d)?)?$`)
+	yearLastDatePattern = regexp.MustCompile(`^\d\d?[-/.]\d\d?[-/.]\d\d`)
+	zoneName            = regexp.MustCompile(`:\d\d *[A-Z]{3,5}$`)
 )
 
 // Time parses RFC 3339 and its short forms: a space for the T, and no seconds, time of day or offset. Without an
@@ -33,7 +33,7 @@ func shortTime(text string, zone *time.Location) (t time.Time, cause string) {
 	}
 	m := dateTime.FindStringSubmatch(text)
 	switch {
-	case m == nil && yearLast.MatchString(text):
+	case m == nil && yearLastDatePattern.MatchString(text):
 		return t, "the order of day and month is ambiguous"
 	case m == nil && zoneName.MatchString(text):
 		return t, "zone abbreviations are ambiguous, so use an offset such as +01:00"

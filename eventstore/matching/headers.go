@@ -84,15 +84,15 @@ func (r Rule) has(h Headers, p pair) bool {
 		return ok && contains(value, p.value)
 	}
 	others, _ := h.values[valuesHeader].(map[string]any)
-	return reflect.DeepEqual(value, p.value) || reflect.DeepEqual(others[p.name], p.value) && standsFor(others[p.name], value)
+	return reflect.DeepEqual(value, p.value) || reflect.DeepEqual(others[p.name], p.value) && isEncodingOf(others[p.name], value)
 }
 
 // inexactJSON matches the JSON form of a string that is not UTF-8, or of a very large or small float.
 var inexactJSON = regexp.MustCompile(`\x{FFFD}|^-?[0-9.]+e[+-]`)
 
-// standsFor reports whether an entry of valuesHeader can be another encoding of a header's value. The entry is stale if
+// isEncodingOf reports whether an entry of valuesHeader can be another encoding of a header's value. The entry is stale if
 // a correction, or a client that forwarded the message, changed only the header.
-func standsFor(other, header any) bool {
+func isEncodingOf(other, header any) bool {
 	shown, isText := header.(string)
 	text, ofBytes := other.(string)
 	return isText && (!ofBytes || shown == base64.StdEncoding.EncodeToString([]byte(text)) || inexactJSON.MatchString(shown))

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// longestRest is the longest time between scans. It catches changes that bypass the log, such as a manual edit of a
+	// maxScanInterval is the longest time between scans. It catches changes that bypass the log, such as a manual edit of a
 	// table.
-	longestRest = 10 * time.Second
+	maxScanInterval = 10 * time.Second
 	// cheapScanLimit is the number of items up to which scanning is as cheap as checking whether the log has changed.
 	cheapScanLimit = 8
 )
@@ -19,8 +19,8 @@ const (
 // Scan remembers how much of the log a periodic scan has covered. The zero value has covered nothing.
 // It is not safe for concurrent use.
 type Scan struct {
-	covered int64     // position up to which all appends had ended before the last scan
-	began   time.Time // start of the last scan
+	scannedTo int64     // position up to which all appends had ended before the last scan
+	began     time.Time // start of the last scan
 }
 
 // stillSQL checks whether the log is unchanged since the last scan. An append whose transaction is still open counts as
@@ -37,14 +37,14 @@ func (s *Scan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
 		still   bool
 		settled int64
 	)
-	if items <= cheapScanLimit || pool.QueryRow(ctx, stillSQL, s.covered).Scan(&still, &settled) != nil {
+	if items <= cheapScanLimit || pool.QueryRow(ctx, stillSQL, s.scannedTo).Scan(&still, &settled) != nil {
 		s.Reset()
 		return true
 	}
-	if still && time.Since(s.began) < longestRest {
+	if still && time.Since(s.began) < maxScanInterval {
 		return false
 	}
-	s.covered, s.began = settled, time.Now()
+	s.scannedTo, s.began = settled, time.Now()
 	return true
 }
 

@@ -57,15 +57,15 @@ func IsJSON(contentType string) bool {
 // drops white space around a value, and replaces bytes that are not UTF-8.
 func embeddable(payload []byte) bool {
 	return len(payload) > 0 && !isSpace(payload[0]) && !isSpace(payload[len(payload)-1]) &&
-		Valid(payload) && shallow(payload)
+		Valid(payload) && fitsNestingLimit(payload)
 }
 
 // JSON encoders and decoders reject nesting deeper than maxDepth. Of that, surroundingDepth levels are reserved for the
 // document that embeds a payload.
 const maxDepth, surroundingDepth = 10_000, 16
 
-// shallow reports whether a valid JSON payload can be embedded in a document without exceeding the nesting limit.
-func shallow(payload []byte) bool {
+// fitsNestingLimit reports whether a valid JSON payload can be embedded in a document without exceeding the nesting limit.
+func fitsNestingLimit(payload []byte) bool {
 	const most = maxDepth - surroundingDepth
 	if len(payload) <= 2*most || bytes.Count(payload, []byte("["))+bytes.Count(payload, []byte("{")) <= most {
 		return true

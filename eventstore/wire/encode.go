@@ -14,7 +14,7 @@ import (
 func Append(b []byte, v any) ([]byte, error) {
 	e := encoders.Get().(*encoder) // the pool has only encoders
 	defer func() {
-		if e.text.Cap() <= largestKept {
+		if e.text.Cap() <= maxPooledBufferBytes {
 			encoders.Put(e)
 		}
 	}()
@@ -54,8 +54,8 @@ type rawValue struct {
 	value []byte
 }
 
-// largestKept is the capacity of the largest buffer that returns to the pool.
-const largestKept = 512 << 10
+// maxPooledBufferBytes is the capacity of the largest buffer that returns to the pool.
+const maxPooledBufferBytes = 512 << 10
 
 var encoders = sync.Pool{New: func() any {
 	e := &encoder{}

@@ -180,7 +180,7 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 	if err != nil {
 		return err
 	}
-	if err := c.writeFile(conf, mainConf+probed(string(made))); err != nil {
+	if err := c.writeFile(conf, mainConf+probedSetting(string(made))); err != nil {
 		return err
 	}
 	if err := os.Rename(half, c.pgdata); err != nil {

@@ -128,11 +128,11 @@ func (s *Server) reloadCluster(ctx context.Context) (err error) {
 	return err
 }
 
-// leftoverTimeout is how long a start waits for the remaining processes of a killed server. leftoverWords are the server's
+// leftoverTimeout is how long a start waits for the remaining processes of a killed server. staleLockMessages are the server's
 // messages about them: a dead process that is still listed, or backends that still hold shared memory.
 const leftoverTimeout = 30 * time.Second
 
-var leftoverWords = []string{`lock file "postmaster.pid" already exists`, "pre-existing shared memory block"}
+var staleLockMessages = []string{`lock file "postmaster.pid" already exists`, "pre-existing shared memory block"}
 
 // startFirst uses the last port of the server, or another port if that is in use. It tries
 // several ports: another program may take a free port before the server binds it.
@@ -157,7 +157,7 @@ func (s *Server) startFirst(ctx context.Context) (err error) {
 			return s.createDatabase(ctx)
 		}
 		said := err.Error()
-		left := slices.ContainsFunc(leftoverWords, func(words string) bool { return strings.Contains(said, words) })
+		left := slices.ContainsFunc(staleLockMessages, func(words string) bool { return strings.Contains(said, words) })
 		switch {
 		case strings.Contains(said, "Address already in use") && ports > 1:
 			ports--

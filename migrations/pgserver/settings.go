@@ -14,9 +14,9 @@ include 'leat.conf'
 
 `
 
-// probed returns the one setting that initdb determines by probing the system, since not every container has a usable
+// probedSetting returns the one setting that initdb determines by probing the system, since not every container has a usable
 // /dev/shm.
-func probed(conf string) string {
+func probedSetting(conf string) string {
 	for line := range strings.Lines(conf) {
 		if strings.HasPrefix(line, "dynamic_shared_memory_type") {
 			return line

@@ -30,11 +30,11 @@ type target struct {
 
 // outcome is what the runner learns from one transaction of the subscriber.
 type outcome struct {
-	fetched bool   // the query that chooses the next batch (nextSQL) has returned its row
-	batch   *batch // nil: there is nothing to do
-	more    bool   // there is more to do after the batch
-	retired bool   // replaced generations of a projection still have rows to delete
-	problem error
+	fetched        bool   // the query that chooses the next batch (nextSQL) has returned its row
+	batch          *batch // nil: there is nothing to do
+	more           bool   // there is more to do after the batch
+	hasRetiredRows bool   // replaced generations of a projection still have rows to delete
+	problem        error
 }
 
 // fail keeps the first error.
@@ -111,7 +111,7 @@ func (s schema) UnmarshalMessage(params wsql.UnmarshalMessageParams) (wsql.Row, 
 		names       []string
 		generations []int
 	)
-	if err := params.Row.Scan(&b.after, &b.upTo, &b.settled, &names, &generations, &l.more, &l.retired); err != nil {
+	if err := params.Row.Scan(&b.after, &b.upTo, &b.settled, &names, &generations, &l.more, &l.hasRetiredRows); err != nil {
 		return wsql.Row{}, fmt.Errorf("read batch: %w", err)
 	}
 	l.fetched = true

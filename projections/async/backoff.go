@@ -59,14 +59,14 @@ func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time
 	b.task.Report(nil)
 	b.wait = 0
 	r.size = min(r.size*2, r.BatchSize)
-	b.rest()
+	b.awaitWork()
 	return 0
 }
 
-// rest waits until there is something to do.
-func (b *backoff) rest() {
+// awaitWork waits until there is something to do.
+func (b *backoff) awaitWork() {
 	r := b.runner
-	if r.outcome.retired {
+	if r.outcome.hasRetiredRows {
 		signal(r.retired)
 	}
 	if r.outcome.more {

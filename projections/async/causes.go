@@ -39,7 +39,7 @@ set messages = f.messages + excluded.messages,
 // Apply updates the projection in one statement. It does nothing for a range without causes.
 func (Causes) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.read(ctx, tx)
-	if err != nil || !slices.ContainsFunc(log.first, func(p published) bool { return p.Caused }) {
+	if err != nil || !slices.ContainsFunc(log.publishes, func(p published) bool { return p.Caused }) {
 		return err
 	}
 	_, err = tx.Exec(ctx, causesSQL, pgx.QueryExecModeCacheDescribe, r.Generation, r.After, r.UpTo)

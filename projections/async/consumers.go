@@ -53,14 +53,14 @@ group by e.channel, e.actor`
 // Apply updates the projection in one statement.
 func (Consumers) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.read(ctx, tx)
-	if err != nil || len(log.then) == 0 {
+	if err != nil || len(log.otherEvents) == 0 {
 		return err
 	}
-	n := len(log.then)
+	n := len(log.otherEvents)
 	channels, actors, ats := make([]int32, n), make([]string, n), make([]time.Time, n)
 	kinds, reasons, messages := make([]string, n), make([]string, n), make([]int64, n)
-	for i := range log.then {
-		h := &log.then[i]
+	for i := range log.otherEvents {
+		h := &log.otherEvents[i]
 		channels[i], actors[i], ats[i] = int32(h.Channel), h.Actor, h.At
 		kinds[i], reasons[i], messages[i] = string(h.Kind), h.Reason, int64(h.Named)
 	}

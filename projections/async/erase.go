@@ -91,9 +91,9 @@ type recount struct {
 	tx                   pgx.Tx
 	generation, position int64
 
-	before map[failingRow]failureContribution // contribution of Events before the erasure
-	stale  map[failingRow]bool
-	others []failureContribution // contribution of all other events to the affected rows
+	beforeErasure      map[failingRow]failureContribution // contribution of Events before the erasure
+	stale              map[failingRow]bool
+	otherContributions []failureContribution // contribution of all other events to the affected rows
 }
 
 // Recount calls edit, which erases routing keys and reasons in the log, and recomputes the rows that contained them. It
@@ -130,7 +130,7 @@ func (r *recount) count(ctx context.Context) (map[failingRow]failureContribution
 }
 
 func (r *recount) prepare(ctx context.Context) (err error) {
-	if r.before, err = r.count(ctx); err != nil {
+	if r.beforeErasure, err = r.count(ctx); err != nil {
 		return err
 	}
 	var (
@@ -139,13 +139,13 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 		stale  bool
 		shared []failingRow
 	)
-	args := append([]any{r.generation, r.Dropped, r.RoutingKey, r.Channels}, columnsOf(slices.Collect(maps.Keys(r.before)))...)
+	args := append([]any{r.generation, r.Dropped, r.RoutingKey, r.Channels}, columnsOf(slices.Collect(maps.Keys(r.beforeErasure)))...)
 	rows, _ := r.tx.Query(ctx, affectedSQL, args...)
 	_, err = pgx.ForEachRow(rows, []any{&row.Channel, &row.Key, &row.Reason, &total, &stale}, func() error {
 		if stale {
 			r.stale[row] = true
 		}
-		if total != r.before[row].Failures+r.before[row].Dead {
+		if total != r.beforeErasure[row].Failures+r.beforeErasure[row].Dead {
 			shared = append(shared, row)
 		}
 		return nil
@@ -155,7 +155,7 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 	}
 	events := append([]eventstore.Position{}, r.Events...) // an empty array, never null
 	rows, _ = r.tx.Query(ctx, othersSQL, append([]any{r.generation, 0, r.position, events}, columnsOf(shared)...)...)
-	r.others, err = pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
+	r.otherContributions, err = pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	return err
 }
 
@@ -167,14 +167,14 @@ func (r *recount) finish(ctx context.Context) error {
 		return err
 	}
 	replaced := maps.Clone(r.stale)
-	for row, was := range r.before {
+	for row, was := range r.beforeErasure {
 		if after[row] != was {
 			replaced[row] = true
 		}
 	}
-	added := slices.DeleteFunc(r.others, func(c failureContribution) bool { return !replaced[c.failingRow] })
+	added := slices.DeleteFunc(r.otherContributions, func(c failureContribution) bool { return !replaced[c.failingRow] })
 	for row, c := range after {
-		if replaced[row] || c != r.before[row] {
+		if replaced[row] || c != r.beforeErasure[row] {
 			added = append(added, c)
 		}
 	}

@@ -120,17 +120,17 @@ group by f.channel_id, routing_key, f.reason`
 // Apply updates the projection in one statement. It does nothing for a range without failures.
 func (Failures) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.read(ctx, tx)
-	if err != nil || !slices.ContainsFunc(log.then, fails) {
+	if err != nil || !slices.ContainsFunc(log.otherEvents, isFailedAttempt) {
 		return err
 	}
 	_, err = tx.Exec(ctx, failuresSQL, pgx.QueryExecModeCacheDescribe, r.Generation, r.After, r.UpTo)
 	return err
 }
 
-// fails reports whether an event counts as a failed attempt. It must agree with failuresSQL.
+// isFailedAttempt reports whether an event counts as a failed attempt. It must agree with failuresSQL.
 //
 // kinds: fails
-func fails(h batchEvent) bool {
+func isFailedAttempt(h batchEvent) bool {
 	return h.Kind == eventstore.MessageRetried || h.Kind == eventstore.MessageLeaseExpired ||
 		(h.Kind == eventstore.MessageDeadLettered && h.Reason != "circuit_open")
 }

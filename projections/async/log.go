@@ -86,8 +86,8 @@ order by e.position`
 // anything else happens to it. So the publishes of a range can be handled first.
 type events struct {
 	after, upTo eventstore.Position
-	first       []published
-	then        []batchEvent
+	publishes   []published
+	otherEvents []batchEvent
 }
 
 // read returns the events of the range. All projections that take a batch share them.
@@ -97,10 +97,10 @@ func (r Range) read(ctx context.Context, tx pgx.Tx) (*events, error) {
 	}
 	e := events{after: r.After, upTo: r.UpTo}
 	var err error
-	if e.first, err = collectRange[published](ctx, tx, publishedSQL, r); err != nil {
+	if e.publishes, err = collectRange[published](ctx, tx, publishedSQL, r); err != nil {
 		return nil, err
 	}
-	if e.then, err = collectRange[batchEvent](ctx, tx, happenedSQL, r); err != nil {
+	if e.otherEvents, err = collectRange[batchEvent](ctx, tx, happenedSQL, r); err != nil {
 		return nil, err
 	}
 	*r.events = e

@@ -16,7 +16,7 @@ const blockSize = 4096
 // entry is a message in a queue.
 type entry struct {
 	start     int64 // microseconds since 1970; 0: the message has no latencies, because it had expired
-	leased    int64 // time of the last delivery, in microseconds since 1970; 0: unknown
+	leasedAt  int64 // time of the last delivery, in microseconds since 1970; 0: unknown
 	delivered bool  // at least one delivery was counted
 	dead      bool
 }
@@ -63,7 +63,7 @@ func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry)
 // dead-lettered after expiring.
 func (p pending) setDead(m *minute, channel eventstore.ChannelID, id int64, dead bool) {
 	e := p[keyOf(channel, id)].entries[id]
-	e.dead, e.leased = dead, 0
+	e.dead, e.leasedAt = dead, 0
 	p.put(m, channel, id, e)
 }
 
@@ -91,7 +91,7 @@ func (p pending) deliver(channel eventstore.ChannelID, id, now int64) (start int
 		return 0, false
 	}
 	first = !e.delivered && e.start > 0
-	e.delivered, e.leased = true, now
+	e.delivered, e.leasedAt = true, now
 	b.entries[id] = e
 	b.changed = true
 	return e.start, first
@@ -157,13 +157,13 @@ func (b *block) encode(number int64) []byte {
 		if e.dead {
 			distance |= 2
 		}
-		if e.leased != 0 {
+		if e.leasedAt != 0 {
 			distance |= hasLeased
 		}
 		data = binary.AppendUvarint(data, distance)
 		data = binary.AppendVarint(data, e.start-at)
-		if e.leased != 0 {
-			data, leased = binary.AppendVarint(data, e.leased-leased), e.leased
+		if e.leasedAt != 0 {
+			data, leased = binary.AppendVarint(data, e.leasedAt-leased), e.leasedAt
 		}
 		id, at = next, e.start
 	}
@@ -195,7 +195,7 @@ func (b *block) decode(number int64, data []byte) error {
 			if !advance(&leased) {
 				return errBlock
 			}
-			e.leased = leased
+			e.leasedAt = leased
 		}
 		b.entries[id] = e
 	}

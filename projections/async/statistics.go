@@ -23,14 +23,14 @@ func (Statistics) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	if err != nil {
 		return err
 	}
-	if len(log.first) == 0 && len(log.then) == 0 {
+	if len(log.publishes) == 0 && len(log.otherEvents) == 0 {
 		return nil
 	}
-	f := newFold(log.first, log.then)
+	f := newFold(log.publishes, log.otherEvents)
 	if err := f.load(ctx, tx, r.Generation); err != nil {
 		return err
 	}
-	if err := f.fold(log.first, log.then); err != nil {
+	if err := f.fold(log.publishes, log.otherEvents); err != nil {
 		return err
 	}
 	return f.save(ctx, tx, r.Generation)

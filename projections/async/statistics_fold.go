@@ -92,12 +92,12 @@ func newFold(first []published, then []batchEvent) *fold {
 		}
 	}
 	for i := range then {
-		f.touches(&then[i])
+		f.markAffected(&then[i])
 	}
 	return f
 }
 
-func (f *fold) touches(h *batchEvent) {
+func (f *fold) markAffected(h *batchEvent) {
 	if h.Kind == eventstore.ChannelDeleted {
 		f.deleted = append(f.deleted, h.Channel)
 		return
@@ -145,20 +145,20 @@ func (f *fold) fold(first []published, then []batchEvent) error {
 		p := &first[i]
 		m := f.touch(p.Channel, p.At)
 		m.counts[countPublished] += p.Count
-		f.totals.of(p.Channel).Published += p.Count
+		f.totals.forChannel(p.Channel).Published += p.Count
 		for _, id := range p.IDs {
 			f.pending.put(m, p.Channel, id, entry{start: p.Start.UnixMicro()})
 		}
 	}
 	for i := range then {
-		if err := f.one(&then[i]); err != nil {
+		if err := f.applyEvent(&then[i]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (f *fold) one(h *batchEvent) error {
+func (f *fold) applyEvent(h *batchEvent) error {
 	if h.Kind == eventstore.ChannelDeleted {
 		f.pending.removeChannel(h.Channel)
 		return nil
@@ -206,8 +206,8 @@ func (f *fold) move(m *minute, h *batchEvent, id int64) error {
 		}
 	case eventstore.MessageAcked:
 		e := f.pending.remove(m, h.Channel, id)
-		if e.leased > 0 {
-			f.totals.of(h.Channel).process(h.At.Sub(time.UnixMicro(e.leased)))
+		if e.leasedAt > 0 {
+			f.totals.forChannel(h.Channel).process(h.At.Sub(time.UnixMicro(e.leasedAt)))
 		}
 		if e.start > 0 {
 			return m.ack.add(h.At.UnixMicro() - e.start)

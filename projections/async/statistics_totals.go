@@ -26,7 +26,7 @@ type total struct {
 // totals holds a batch's increments by channel.
 type totals map[eventstore.ChannelID]*total
 
-func (all totals) of(channel eventstore.ChannelID) *total {
+func (all totals) forChannel(channel eventstore.ChannelID) *total {
 	if all[channel] == nil {
 		all[channel] = &total{Channel: channel, DeadLettered: map[string]int64{}, Processed: map[time.Duration]int64{}}
 	}
@@ -37,17 +37,17 @@ func (all totals) of(channel eventstore.ChannelID) *total {
 func (all totals) count(c counter, h *batchEvent) {
 	switch n := h.count(); {
 	case c == countCopied:
-		all.of(h.Channel).Published += n
+		all.forChannel(h.Channel).Published += n
 	case c == countDelivered:
-		all.of(h.Channel).Delivered += n
+		all.forChannel(h.Channel).Delivered += n
 	case c == countAcked:
-		all.of(h.Channel).Acked += n
+		all.forChannel(h.Channel).Acked += n
 	case c == countExpired:
-		all.of(h.Channel).Expired += n
+		all.forChannel(h.Channel).Expired += n
 	case c == countDeadLettered:
-		all.of(h.Channel).DeadLettered[h.Reason] += n
+		all.forChannel(h.Channel).DeadLettered[h.Reason] += n
 	case c == countPurged && h.Reason == "retention":
-		all.of(h.Channel).Outlived += n
+		all.forChannel(h.Channel).Outlived += n
 	}
 }
 

@@ -52,10 +52,10 @@ type batchTx struct {
 	runner  *runner
 	outcome *outcome
 
-	mu    sync.Mutex
-	tx    pgx.Tx
-	moved bool // the checkpoint has moved
-	ended bool
+	mu              sync.Mutex
+	tx              pgx.Tx
+	checkpointMoved bool // the checkpoint has moved
+	ended           bool
 }
 
 // errEnded is returned to a handler that starts after its transaction has ended.
@@ -91,7 +91,7 @@ func (t *batchTx) ExecContext(ctx context.Context, query string, args ...any) (w
 	if err != nil {
 		return nil, err
 	}
-	t.moved = true
+	t.checkpointMoved = true
 	if err := t.runner.step(ctx, t.tx, stepMoved); err != nil {
 		return nil, err
 	}
@@ -116,7 +116,7 @@ func (t *batchTx) Commit() error {
 		return errEnded
 	}
 	t.ended = true
-	if !t.moved {
+	if !t.checkpointMoved {
 		return t.tx.Rollback(context.WithoutCancel(t.ctx))
 	}
 	if err := t.tx.Commit(t.ctx); err != nil {

@@ -13,23 +13,23 @@ const saveTimeout = 5 * time.Second
 
 // checkpoint is a row of leat.mirror_checkpoints. It counts in stream offsets, or in log positions for a log mirror.
 type checkpoint struct {
-	epoch eventstore.Position
-	first int64   // lowest position to which the mirror may rewind
-	next  int64   // everything before this was copied to the target
-	ends  []int64 // the target's end offsets when the checkpoint was saved; nil without one
-	lost  int64
+	epoch       eventstore.Position
+	rewindLimit int64   // lowest position to which the mirror may rewind
+	next        int64   // everything before this was copied to the target
+	endOffsets  []int64 // the target's end offsets when the checkpoint was saved; nil without one
+	lost        int64
 }
 
 // state is what the database knows of a mirror and its source.
 type state struct {
-	start    string // earliest, latest or ""
-	next     int64
-	unused   bool // the mirror has copied nothing yet
-	epoch    eventstore.Position
-	retained int64               // the source's first offset or position
-	restored eventstore.Position // the last log.restored event
-	last     checkpoint
-	own      bool // the checkpoint is from the mirror's current declaration, not an earlier one
+	start          string // earliest, latest or ""
+	next           int64
+	nothingCopied  bool // the mirror has copied nothing yet
+	epoch          eventstore.Position
+	sourceStart    int64               // the source's first offset or position
+	lastRestore    eventstore.Position // the last log.restored event
+	lastCheckpoint checkpoint
+	ownsCheckpoint bool // the checkpoint is from the mirror's current declaration, not an earlier one
 
 	// On a copy of the database that has not taken over:
 	inherited bool // the original has declared the mirror, or has written to its target
@@ -68,12 +68,12 @@ where m.name = $1
   and not leat_core.restore_unchecked()`
 
 func (w *worker) load(ctx context.Context) (s state, err error) {
-	err = w.Pool.QueryRow(ctx, loadSQL, w.Name, w.DeclaredAt).Scan(&s.start, &s.next, &s.unused, &w.failure, &s.epoch, &s.retained,
-		&s.restored, &s.last.epoch, &s.last.first, &s.last.next, &s.last.ends, &s.last.lost, &s.own, &s.inherited, &s.unclaimed)
+	err = w.Pool.QueryRow(ctx, loadSQL, w.Name, w.DeclaredAt).Scan(&s.start, &s.next, &s.nothingCopied, &w.failure, &s.epoch, &s.sourceStart,
+		&s.lastRestore, &s.lastCheckpoint.epoch, &s.lastCheckpoint.rewindLimit, &s.lastCheckpoint.next, &s.lastCheckpoint.endOffsets, &s.lastCheckpoint.lost, &s.ownsCheckpoint, &s.inherited, &s.unclaimed)
 	if err != nil {
 		return s, fmt.Errorf("read the checkpoint: %w", err)
 	}
-	w.saved = s.next
+	w.savedPosition = s.next
 	return s, nil
 }
 
@@ -105,14 +105,14 @@ set channel_id = excluded.channel_id,
 func (w *worker) save(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	tag, err := w.Pool.Exec(ctx, saveSQL, w.Name, w.DeclaredAt, w.saved, w.at.next, w.at.epoch, w.at.first, w.at.ends, w.at.lost)
+	tag, err := w.Pool.Exec(ctx, saveSQL, w.Name, w.DeclaredAt, w.savedPosition, w.current.next, w.current.epoch, w.current.rewindLimit, w.current.endOffsets, w.current.lost)
 	if err != nil {
 		return fmt.Errorf("save the checkpoint: %w", err)
 	}
 	if tag.RowsAffected() == 0 {
 		return errReconnect
 	}
-	w.saved = w.at.next
+	w.savedPosition = w.current.next
 	return nil
 }
 

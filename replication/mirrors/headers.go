@@ -17,7 +17,7 @@ type header struct{ name, value string }
 // headers returns the headers to send with a mirrored message. A string-valued header is sent under its own name if the
 // target supports it. All others are encoded together as JSON in the Leat-Headers header.
 func (m *message) headers(carries func(header) bool) []header {
-	list := append(slices.Clip(m.own), header{positionHeader, m.position.String()})
+	list := append(slices.Clip(m.mirrorHeaders), header{positionHeader, m.position.String()})
 	if m.log != "" {
 		list = append(list, header{logHeader, string(m.log)})
 	}

@@ -82,7 +82,7 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 		return 0, err
 	}
 	if k.maxBytes == 0 { // keep batches within the usual limit, and let Kafka judge a single larger message
-		messages, _ = firstBatch(messages, kafkaUsualBytes)
+		messages, _ = firstBatch(messages, kafkaDefaultMaxBytes)
 	}
 	records, now := make([]*kgo.Record, len(messages)), time.Now()
 	for i, m := range messages {
@@ -90,7 +90,7 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 		for _, h := range m.headers(isPlain) {
 			records[i].Headers = append(records[i].Headers, kgo.RecordHeader{Key: h.name, Value: []byte(h.value)})
 		}
-		k.stamp(records[i], m.time, now)
+		k.setTimestamp(records[i], m.time, now)
 	}
 	err := k.client.ProduceSync(ctx, records...).FirstErr()
 	for _, r := range records {

@@ -28,8 +28,8 @@ func (l *login) Authenticate(ctx context.Context, host string) (sasl.Session, []
 	return l.Mechanism.Authenticate(ctx, host)
 }
 
-// refused reports whether err is an authentication failure rather than a network error.
-func (l *login) refused(err error) bool {
+// isAuthFailure reports whether err is an authentication failure rather than a network error.
+func (l *login) isAuthFailure(err error) bool {
 	return l != nil && (l.begun.Load() || errors.Is(err, kerr.UnsupportedSaslMechanism))
 }
 
@@ -59,7 +59,7 @@ func dialKafka(ctx context.Context, t Address, options ...kgo.Opt) (*kgo.Client,
 	for _, l := range saslMechanisms(t) {
 		client, err := connectOnce(ctx, l, append(options, kgo.SASL(l)))
 		switch {
-		case err == nil || !l.refused(err):
+		case err == nil || !l.isAuthFailure(err):
 			return client, err
 		case errors.Is(err, io.EOF):
 			err = errors.New("the server closed the connection, as it may for a wrong user or password")
@@ -82,7 +82,7 @@ func connectOnce(ctx context.Context, l *login, options []kgo.Opt) (*kgo.Client,
 		if _, err = seeds[i].Request(ctx, request); err == nil {
 			return client, nil
 		}
-		if l.refused(err) {
+		if l.isAuthFailure(err) {
 			break
 		}
 	}

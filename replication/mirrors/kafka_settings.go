@@ -15,9 +15,9 @@ import (
 
 // Kafka's defaults, which the mirror assumes if it may not read the topic's settings.
 const (
-	kafkaRetention  = 7 * 24 * time.Hour
-	kafkaUsualBytes = 1_000_000 // a little below max.message.bytes
-	kafkaMaxRequest = 100 << 20 // socket.request.max.bytes, and the client's limit
+	kafkaRetention       = 7 * 24 * time.Hour
+	kafkaDefaultMaxBytes = 1_000_000 // a little below max.message.bytes
+	kafkaMaxRequest      = 100 << 20 // socket.request.max.bytes, and the client's limit
 )
 
 // kafkaClientBytes is the client's default limit for a batch. It also applies to a topic with a lower one, because the
@@ -56,10 +56,10 @@ func (k *kafkaTarget) readSettings(ctx context.Context) error {
 	return nil
 }
 
-// stamp sets a record's timestamp to its publish time, but no further back than half the topic's retention. Kafka's
+// setTimestamp sets a record's timestamp to its publish time, but no further back than half the topic's retention. Kafka's
 // retention counts from that timestamp, so old backfilled records would otherwise be deleted before anybody could read
 // them. Timestamps keep their order.
-func (k *kafkaTarget) stamp(r *kgo.Record, published, now time.Time) {
+func (k *kafkaTarget) setTimestamp(r *kgo.Record, published, now time.Time) {
 	r.Timestamp = published
 	if oldest := now.Add(-k.retention / 2); k.retention > 0 && published.Before(oldest) {
 		r.Timestamp = oldest

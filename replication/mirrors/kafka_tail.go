@@ -32,22 +32,22 @@ func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
 	if err != nil {
 		return found, fmt.Errorf("read the offset of the group %s: %w", k.id, err)
 	}
-	if found.ends, err = k.offsets(ctx, kafkaEarliest); err != nil {
+	if found.endOffsets, err = k.offsets(ctx, kafkaEarliest); err != nil {
 		return found, err
 	}
-	records, err := k.lastRecords(ctx, found.ends)
+	records, err := k.lastRecords(ctx, found.endOffsets)
 	if err != nil {
 		return found, err
 	}
 	slices.SortFunc(records, func(a, b *kgo.Record) int { return a.Timestamp.Compare(b.Timestamp) })
 	for _, r := range records {
-		found.ends[r.Partition] = r.Offset + 1
+		found.endOffsets[r.Partition] = r.Offset + 1
 		if at, log := positionOf(r); at != nil && (found.last == nil || log != found.log || at.Epoch != found.last.Epoch || at.Offset > found.last.Offset) {
 			found.last, found.log = at, log
 		}
 	}
 	found.empty = len(records) == 0
-	if committed != "" && !found.blank() && (found.last == nil || len(found.ends) > 1) { // prefer the committed position: the newest record may expire before older ones elsewhere
+	if committed != "" && !found.blank() && (found.last == nil || len(found.endOffsets) > 1) { // prefer the committed position: the newest record may expire before older ones elsewhere
 		found.last, found.log, err = parseID(committed)
 	}
 	return found, err
@@ -81,7 +81,9 @@ func (k *kafkaTarget) describe(ctx context.Context) error {
 	return kerr.ErrorForCode(k.metadata.ErrorCode)
 }
 
-func (k *kafkaTarget) ends(ctx context.Context) ([]int64, error) { return k.offsets(ctx, kafkaLatest) }
+func (k *kafkaTarget) endOffsets(ctx context.Context) ([]int64, error) {
+	return k.offsets(ctx, kafkaLatest)
+}
 
 // offsets returns the first offset, or the high watermark, of each partition.
 func (k *kafkaTarget) offsets(ctx context.Context, which int64) ([]int64, error) {
@@ -113,7 +115,7 @@ func (k *kafkaTarget) offsets(ctx context.Context, which int64) ([]int64, error)
 
 // lastRecords returns the last committed record of each partition that has one.
 func (k *kafkaTarget) lastRecords(ctx context.Context, starts []int64) ([]*kgo.Record, error) {
-	ends, err := k.ends(ctx)
+	ends, err := k.endOffsets(ctx)
 	if err != nil {
 		return nil, err
 	}

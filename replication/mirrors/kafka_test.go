@@ -57,7 +57,7 @@ func newTopic(t *testing.T, settings map[string]string) (fake *kfake.Cluster, ad
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		topic := &kafkaTarget{client: client, topic: address.Name}
 		require.NoError(c, topic.describe(t.Context()))
-		_, err := topic.ends(t.Context())
+		_, err := topic.endOffsets(t.Context())
 		require.NoError(c, err)
 	}, time.Minute, 50*time.Millisecond, "a real cluster elects the leader afterwards")
 	return fake, address
@@ -77,7 +77,7 @@ func copyTo(ctx context.Context, address Address, times ...time.Time) (*kgo.Reco
 		return nil, err
 	}
 	for _, at := range times {
-		if _, err := to.write(ctx, []message{{payload: []byte("1"), time: at}}, found.ends); err != nil {
+		if _, err := to.write(ctx, []message{{payload: []byte("1"), time: at}}, found.endOffsets); err != nil {
 			return nil, err
 		}
 	}
@@ -98,7 +98,7 @@ func TestKafkaRemembersTheLog(t *testing.T) {
 	require.NoError(t, err)
 	for _, log := range []eventstore.LogID{"", "0123456789abcdef"} { // an earlier release names no log
 		last := message{log: log, position: eventstore.StreamPosition{Epoch: 1, Offset: 7}, time: time.Now()}
-		_, err = to.write(t.Context(), []message{last}, found.ends)
+		_, err = to.write(t.Context(), []message{last}, found.endOffsets)
 		require.NoError(t, err)
 		found, err = to.tail(t.Context())
 		require.NoError(t, err)
@@ -242,10 +242,10 @@ func TestKafkaSizeLimit(t *testing.T) {
 		payload := make([]byte, 3_100_000)
 		_, _ = rand.Read(payload)
 		large := message{payload: payload[:2_000_000], time: time.Now()}
-		n, err := to.write(t.Context(), []message{large, large}, found.ends)
+		n, err := to.write(t.Context(), []message{large, large}, found.endOffsets)
 		require.NoError(t, err)
 		require.Equal(t, map[bool]int{true: 2, false: 1}[known], n)
-		_, err = to.write(t.Context(), []message{{payload: payload, time: time.Now()}}, found.ends)
+		_, err = to.write(t.Context(), []message{{payload: payload, time: time.Now()}}, found.endOffsets)
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
 	}
 }
@@ -259,6 +259,6 @@ func TestKafkaSmallLimitAdmitsCompressedMessage(t *testing.T) {
 	defer to.close()
 	found, err := to.tail(t.Context())
 	require.NoError(t, err)
-	_, err = to.write(t.Context(), []message{{payload: make([]byte, 200_000), time: time.Now()}}, found.ends)
+	_, err = to.write(t.Context(), []message{{payload: make([]byte, 200_000), time: time.Now()}}, found.endOffsets)
 	require.NoError(t, err)
 }

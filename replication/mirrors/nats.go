@@ -24,11 +24,11 @@ var errDuplicate = errors.New("the NATS stream has a message with this id alread
 
 // natsTarget is a stream of NATS JetStream.
 type natsTarget struct {
-	conn   *nats.Conn
-	js     jetstream.JetStream
-	stream jetstream.Stream
-	name   string
-	end    int64 // the stream's last sequence, which may exceed that of the last mirrored message
+	conn         *nats.Conn
+	js           jetstream.JetStream
+	stream       jetstream.Stream
+	name         string
+	lastSequence int64 // the stream's last sequence, which may exceed that of the last mirrored message
 	// Until refillUntil, message IDs get a suffix, because NATS remembers the IDs of purged messages for its duplicate
 	// window and would drop them when resent. The expected sequence still rejects real duplicates.
 	refillUntil time.Time
@@ -88,7 +88,7 @@ func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64
 	if err := n.writeOne(ctx, &messages[0], ends); err != nil {
 		return 0, err
 	}
-	if ends[0] < n.end || n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
+	if ends[0] < n.lastSequence || n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
 		return 1, nil
 	}
 	n.chained = n.stream.CachedInfo().Config.Replicas <= 1
@@ -99,20 +99,20 @@ func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64
 // the previous mirrored message, whose sequence number is ends[0].
 func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) error {
 	for {
-		response, err := n.send(m, n.end, false)
+		response, err := n.send(m, n.lastSequence, false)
 		if err != nil {
 			return err
 		}
 		ack, err := n.await(ctx, response)
-		if grown := wrongSequence(err) || err == nil && ack.Duplicate && int64(ack.Sequence) > n.end; grown && n.passMarkers(ctx, ends[0]) {
+		if grown := wrongSequence(err) || err == nil && ack.Duplicate && int64(ack.Sequence) > n.lastSequence; grown && n.passMarkers(ctx, ends[0]) {
 			continue
 		}
 		if err != nil {
 			return err
 		}
 		switch sequence := int64(ack.Sequence); {
-		case !ack.Duplicate, ends[0] < sequence && sequence <= n.end:
-			ends[0], n.end = sequence, max(n.end, sequence)
+		case !ack.Duplicate, ends[0] < sequence && sequence <= n.lastSequence:
+			ends[0], n.lastSequence = sequence, max(n.lastSequence, sequence)
 			return nil
 		case time.Now().Before(n.refillUntil):
 			return errDuplicate
@@ -125,13 +125,13 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []int64) (stored int) {
 	var responses []jetstream.PubAckFuture
 	for i := range messages {
-		response, err := n.send(&messages[i], n.end+int64(i), n.chained)
+		response, err := n.send(&messages[i], n.lastSequence+int64(i), n.chained)
 		if err != nil {
 			break
 		}
 		responses = append(responses, response)
 	}
-	end, displaced := n.end, false
+	end, displaced := n.lastSequence, false
 	for i, response := range responses {
 		switch ack, err := n.await(ctx, response); {
 		case err != nil || ack.Duplicate:
@@ -142,7 +142,7 @@ func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []i
 			end = int64(ack.Sequence)
 		}
 	}
-	n.end, ends[0] = end, end
+	n.lastSequence, ends[0] = end, end
 	return stored
 }
 

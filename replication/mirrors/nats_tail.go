@@ -15,13 +15,13 @@ const (
 	// natsMarker is the header of the message that NATS adds to a stream with subject_delete_marker_ttl, when the last
 	// message of a subject expires.
 	natsMarker = "Nats-Marker-Reason"
-	// natsSearch limits how far back the mirror searches for its last message. Beyond that, it relies on the
+	// natsSearchLimit limits how far back the mirror searches for its last message. Beyond that, it relies on the
 	// checkpoint.
-	natsSearch  = 100
-	natsReaders = 16 // concurrent requests for single messages
+	natsSearchLimit = 100
+	natsReaders     = 16 // concurrent requests for single messages
 )
 
-func (n *natsTarget) ends(ctx context.Context) ([]int64, error) {
+func (n *natsTarget) endOffsets(ctx context.Context) ([]int64, error) {
 	info, err := n.stream.Info(ctx)
 	if err != nil {
 		return nil, err
@@ -32,26 +32,26 @@ func (n *natsTarget) ends(ctx context.Context) ([]int64, error) {
 // tail finds the last mirrored message. Delete markers at the end of the stream are ignored, because they would hide
 // the loss of recent messages.
 func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
-	found = tail{numbered: true, empty: true}
-	if found.ends, err = n.ends(ctx); err != nil { // the client limits each request to natsAckTimeout
+	found = tail{hasSequence: true, empty: true}
+	if found.endOffsets, err = n.endOffsets(ctx); err != nil { // the client limits each request to natsAckTimeout
 		return found, err
 	}
-	n.end = found.ends[0]
+	n.lastSequence = found.endOffsets[0]
 	first := max(1, int64(n.stream.CachedInfo().State.FirstSeq))
-	for sequence := n.end; sequence >= max(first, found.ends[0]-natsSearch); sequence-- {
+	for sequence := n.lastSequence; sequence >= max(first, found.endOffsets[0]-natsSearchLimit); sequence-- {
 		m, err := n.stream.GetMsg(ctx, uint64(sequence))
 		switch {
 		case errors.Is(err, jetstream.ErrMsgNotFound):
 		case err != nil:
 			return found, err
 		case m.Header.Get(natsMarker) != "":
-			if sequence == found.ends[0] {
-				found.ends[0]--
+			if sequence == found.endOffsets[0] {
+				found.endOffsets[0]--
 			}
 		default:
 			if found.last, err = parsePosition(m.Header.Get(positionHeader)); err == nil {
 				found.empty, found.sequence, found.log = false, sequence, eventstore.LogID(m.Header.Get(logHeader))
-			} else if sequence == n.end {
+			} else if sequence == n.lastSequence {
 				return found, err
 			}
 			return found, nil
@@ -106,10 +106,10 @@ func (n *natsTarget) read(ctx context.Context, first, end int64) ([]*jetstream.R
 // with this sequence. It returns false if the stream has changed in another way, and the mirror must find its resume
 // position again.
 func (n *natsTarget) passMarkers(ctx context.Context, copied int64) bool {
-	before := n.end
+	before := n.lastSequence
 	found, err := n.tail(ctx)
-	if err != nil || n.end <= before || found.ends[0] < copied || found.sequence > copied {
-		n.end = before
+	if err != nil || n.lastSequence <= before || found.endOffsets[0] < copied || found.sequence > copied {
+		n.lastSequence = before
 		return false
 	}
 	return true

@@ -60,7 +60,7 @@ func TestNATSGapInBatch(t *testing.T) {
 		"lost acks":                   {[]any{first, jetstream.ErrAsyncPublishTimeout, jetstream.ErrAsyncPublishTimeout, last}, 11},
 		"copies of another broker":    {[]any{first, duplicate, inProcess, last}, 11},
 	} {
-		n, ends := &natsTarget{js: &scriptedNATS{script: c.script}, end: 10}, []int64{10}
+		n, ends := &natsTarget{js: &scriptedNATS{script: c.script}, lastSequence: 10}, []int64{10}
 		require.Equal(t, 1, n.writeMany(t.Context(), make([]message, len(c.script)), ends), name)
 		require.Equal(t, c.end, ends[0], name)
 	}

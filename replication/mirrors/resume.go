@@ -9,7 +9,7 @@ import (
 )
 
 var (
-	errUnknownPlace = errors.New("the target has had messages, but none is left to resume after: " +
+	errNoResumePosition = errors.New("the target has had messages, but none is left to resume after: " +
 		"stop the mirror, and declare it with --from earliest or --from latest")
 	errTruncated = errors.New("the target has lost confirmed messages, and they cannot be sent again without repeating others: " +
 		"delete the target to have it refilled, or stop and declare the mirror to accept the gap")
@@ -23,64 +23,64 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 	if w.LogID.Foreign(found.log) { // its offsets say nothing about this log, although the epochs may be equal
 		return at, fmt.Errorf("the target has the messages of another log, %s: %w", found.log, errOtherLog)
 	}
-	at = checkpoint{epoch: s.epoch, first: s.next, ends: found.ends}
-	if s.own {
-		at.first, at.lost = s.last.first, s.last.lost
+	at = checkpoint{epoch: s.epoch, rewindLimit: s.next, endOffsets: found.endOffsets}
+	if s.ownsCheckpoint {
+		at.rewindLimit, at.lost = s.lastCheckpoint.rewindLimit, s.lastCheckpoint.lost
 	}
-	fresh, floor := s.unused && !s.own, s.next
-	switch truncated := endsEarlier(found.ends, s.last.ends); {
-	case truncated && s.own:
-		if !found.blank() && (found.empty || len(found.ends) > 1) {
+	fresh, floor := s.nothingCopied && !s.ownsCheckpoint, s.next
+	switch truncated := endsEarlier(found.endOffsets, s.lastCheckpoint.endOffsets); {
+	case truncated && s.ownsCheckpoint:
+		if !found.blank() && (found.empty || len(found.endOffsets) > 1) {
 			return at, errTruncated
 		}
 		w.Logger.Warn("the target of a mirror has lost confirmed messages, which are sent again", "mirror", w.Name)
-		floor, s.last = at.first, checkpoint{}
+		floor, s.lastCheckpoint = at.rewindLimit, checkpoint{}
 	case fresh && s.start != "" && found.empty: // redeclared with a start position: fill the empty target again
-		found.last, s.last = nil, checkpoint{}
-	case truncated || (found.blank() && !s.own):
-		s.last = checkpoint{}
-	case s.last.ends != nil && found.empty && !endsEarlier(s.last.ends, found.ends):
+		found.last, s.lastCheckpoint = nil, checkpoint{}
+	case truncated || (found.blank() && !s.ownsCheckpoint):
+		s.lastCheckpoint = checkpoint{}
+	case s.lastCheckpoint.endOffsets != nil && found.empty && !endsEarlier(s.lastCheckpoint.endOffsets, found.endOffsets):
 		found.last = nil // use the checkpoint: the position stored in Kafka may predate a refill of the topic
 	}
-	if found.numbered && s.last.ends != nil {
+	if found.hasSequence && s.lastCheckpoint.endOffsets != nil {
 		// Resume after the last sequence number known to be mirrored. Later ones may have been mirrored messages or
 		// delete markers, which only the target's duplicate detection can tell apart.
-		at.ends = []int64{max(s.last.ends[0], found.sequence)}
-		if found.sequence <= s.last.ends[0] {
+		at.endOffsets = []int64{max(s.lastCheckpoint.endOffsets[0], found.sequence)}
+		if found.sequence <= s.lastCheckpoint.endOffsets[0] {
 			found.last = nil // prefer the newer checkpoint, which may record a gap before the target's last message
 		}
 	}
-	if fresh && s.start == "" && found.last == nil && s.last.ends == nil && found.empty && !found.blank() {
-		return at, errUnknownPlace
+	if fresh && s.start == "" && found.last == nil && s.lastCheckpoint.endOffsets == nil && found.empty && !found.blank() {
+		return at, errNoResumePosition
 	}
-	copied, err := w.copied(ctx, s, found)
+	copied, err := w.copiedUpTo(ctx, s, found)
 	if err != nil {
 		return at, err
 	}
 	if at.next = max(floor, copied); fresh && s.start != "latest" && copied != unknownPosition {
 		at.next = copied // may precede the mirror's start, if retention ran while no mirror was declared
 	}
-	if at.next < s.retained {
-		w.Logger.Error("retention has removed messages that the target of a mirror lacks", "mirror", w.Name, "from", at.next, "next", s.retained)
-		at.lost += s.retained - at.next
-		at.first, at.next = s.retained, s.retained
+	if at.next < s.sourceStart {
+		w.Logger.Error("retention has removed messages that the target of a mirror lacks", "mirror", w.Name, "from", at.next, "next", s.sourceStart)
+		at.lost += s.sourceStart - at.next
+		at.rewindLimit, at.next = s.sourceStart, s.sourceStart
 	}
 	return at, nil
 }
 
-// copied returns the source position up to which the target is complete, judging by its last message and the
+// copiedUpTo returns the source position up to which the target is complete, judging by its last message and the
 // checkpoint.
-func (w *worker) copied(ctx context.Context, s state, found tail) (next int64, err error) {
+func (w *worker) copiedUpTo(ctx context.Context, s state, found tail) (next int64, err error) {
 	next = unknownPosition
 	if found.last != nil {
 		if next, err = w.locate(ctx, found.last.Epoch, int64(found.last.Offset)+1); err != nil {
 			return 0, err
 		}
 	}
-	if s.last.ends == nil {
+	if s.lastCheckpoint.endOffsets == nil {
 		return next, nil
 	}
-	noted, err := w.locate(ctx, s.last.epoch, s.last.next)
+	noted, err := w.locate(ctx, s.lastCheckpoint.epoch, s.lastCheckpoint.next)
 	return max(next, noted), err
 }
 

@@ -40,17 +40,17 @@ type source interface {
 
 func (w *worker) openSource(ctx context.Context, s state) (source, error) {
 	if w.Stream == "" {
-		log, err := w.Follow(ctx, eventstore.Position(w.at.next))
-		return logSource{log, s.epoch, s.restored}, err
+		log, err := w.Follow(ctx, eventstore.Position(w.current.next))
+		return logSource{log, s.epoch, s.lastRestore}, err
 	}
 	request := eventstore.SubscribeRequest{
 		Stream: w.Stream, Actor: "mirror:" + w.Name,
-		Start: eventstore.Start{Kind: eventstore.StartOffset, Epoch: s.epoch, Offset: eventstore.Offset(w.at.next)},
+		Start: eventstore.Start{Kind: eventstore.StartOffset, Epoch: s.epoch, Offset: eventstore.Offset(w.current.next)},
 	}
 	subscription, err := w.Subscribe(ctx, request)
 	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.OffsetAhead && e.Resume != nil {
 		w.Logger.Error("the target of a mirror has messages that the stream has lost", "mirror", w.Name, "error", err)
-		request.Start.Offset, w.at.next = e.Resume.Offset, int64(e.Resume.Offset)
+		request.Start.Offset, w.current.next = e.Resume.Offset, int64(e.Resume.Offset)
 		subscription, err = w.Subscribe(ctx, request)
 	}
 	return streamSource{subscription, w.Stream}, err
@@ -76,7 +76,7 @@ func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 		messages[i] = message{
 			position: eventstore.StreamPosition{Epoch: batch.Next.Epoch, Offset: m.Offset},
 			key:      m.RoutingKey, payload: m.Payload, time: m.PublishedAt, published: m.Headers,
-			own: []header{
+			mirrorHeaders: []header{
 				{"Content-Type", m.ContentType},
 				{"Leat-Stream", s.stream},
 				{"Leat-Message-Id", m.MessageID.String()},
@@ -84,7 +84,7 @@ func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 			},
 		}
 		if len(m.CausedBy) > 0 {
-			messages[i].own = append(messages[i].own, header{"Leat-Caused-By", string(domain.AppendCauses(nil, m.CausedBy))})
+			messages[i].mirrorHeaders = append(messages[i].mirrorHeaders, header{"Leat-Caused-By", string(domain.AppendCauses(nil, m.CausedBy))})
 		}
 	}
 	return messages, int64(batch.Next.Offset), nil
@@ -92,8 +92,8 @@ func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 
 type logSource struct {
 	Log
-	epoch    eventstore.Position
-	restored eventstore.Position // position of the last log.restored event
+	epoch       eventstore.Position
+	lastRestore eventstore.Position // position of the last log.restored event
 }
 
 func (logSource) close() {}
@@ -102,13 +102,13 @@ func (s logSource) next(ctx context.Context) ([]message, int64, error) {
 	events, after, err := s.Next(ctx, saveInterval)
 	messages := make([]message, len(events))
 	for i, e := range events {
-		if e.Kind == eventstore.LogRestored && e.Position > s.restored {
+		if e.Kind == eventstore.LogRestored && e.Position > s.lastRestore {
 			return nil, 0, errors.New("the database was restored: the mirror continues with the new epoch")
 		}
 		messages[i] = message{
 			position: eventstore.StreamPosition{Epoch: s.epoch, Offset: eventstore.Offset(e.Position)},
 			key:      e.Channel, payload: e.JSON, time: e.At,
-			own: []header{{"Content-Type", "application/json"}, {"Leat-Kind", string(e.Kind)}},
+			mirrorHeaders: []header{{"Content-Type", "application/json"}, {"Leat-Kind", string(e.Kind)}},
 		}
 	}
 	return messages, int64(after), err

@@ -24,13 +24,13 @@ type Address struct {
 
 // message is a stream message or log event, prepared for writing to a mirror's target.
 type message struct {
-	position  eventstore.StreamPosition // for an event, the offset is its position in the log
-	log       eventstore.LogID
-	key       string
-	own       []header        // the headers that the mirror adds
-	published json.RawMessage // the publisher's headers
-	payload   []byte
-	time      time.Time
+	position      eventstore.StreamPosition // for an event, the offset is its position in the log
+	log           eventstore.LogID
+	key           string
+	mirrorHeaders []header        // the headers that the mirror adds
+	published     json.RawMessage // the publisher's headers
+	payload       []byte
+	time          time.Time
 }
 
 // id identifies the message among those of all logs, as "log:epoch:offset".
@@ -43,8 +43,8 @@ func (m *message) size() int { return 200 + len(m.key) + len(m.published) + len(
 type target interface {
 	// tail inspects the end of the target. It may fence other writers.
 	tail(ctx context.Context) (tail, error)
-	// ends returns a cheap upper bound of the end offsets that tail would report.
-	ends(ctx context.Context) ([]int64, error)
+	// endOffsets returns a cheap upper bound of the end offsets that tail would report.
+	endOffsets(ctx context.Context) ([]int64, error)
 	// write appends messages in order at the given end offsets, one per partition, and advances those offsets in place.
 	// If it returns no error, it has stored at least one message.
 	write(ctx context.Context, messages []message, ends []int64) (n int, err error)
@@ -53,17 +53,17 @@ type target interface {
 
 // tail describes the end of a target.
 type tail struct {
-	last  *eventstore.StreamPosition // source position of the last mirrored message; nil if unknown
-	log   eventstore.LogID           // the log of that message; "" if unknown, as for one that an earlier release wrote
-	ends  []int64                    // end offsets by partition; expiry and purges do not lower them
-	empty bool                       // the last mirrored messages are gone, or there never were any
+	last       *eventstore.StreamPosition // source position of the last mirrored message; nil if unknown
+	log        eventstore.LogID           // the log of that message; "" if unknown, as for one that an earlier release wrote
+	endOffsets []int64                    // end offsets by partition; expiry and purges do not lower them
+	empty      bool                       // the last mirrored messages are gone, or there never were any
 
-	numbered bool  // the target has one sequence for all messages, and reports a duplicate's number (NATS)
-	sequence int64 // sequence number of the last mirrored message, if numbered is set
+	hasSequence bool  // the target has one sequence for all messages, and reports a duplicate's number (NATS)
+	sequence    int64 // sequence number of the last mirrored message, if numbered is set
 }
 
 // blank reports whether the target has never stored a message.
-func (t *tail) blank() bool { return !endsEarlier(nil, t.ends) }
+func (t *tail) blank() bool { return !endsEarlier(nil, t.endOffsets) }
 
 // endsEarlier reports whether some partition ends earlier in a than in b.
 func endsEarlier(a, b []int64) bool {
@@ -114,7 +114,7 @@ func (w *worker) openTarget(ctx context.Context, onlyBlank bool) (target, tail, 
 	}
 	var found tail
 	if onlyBlank {
-		if found.ends, err = to.ends(opening); err == nil && !found.blank() {
+		if found.endOffsets, err = to.endOffsets(opening); err == nil && !found.blank() {
 			err = errNeedsTakeover
 		}
 	}

@@ -35,9 +35,9 @@ type worker struct {
 	task  supervise.Task
 	limit int // bytes per batch; it shrinks to what the target accepts
 
-	at      checkpoint
-	saved   int64 // the checkpoint's next position, as last read from or written to leat.mirrors
-	failure string
+	current       checkpoint
+	savedPosition int64 // the checkpoint's next position, as last read from or written to leat.mirrors
+	failure       string
 }
 
 // attempt copies until there is an error, and records that error in the mirror's state.
@@ -69,12 +69,12 @@ func (w *worker) connect(ctx context.Context) error {
 		return fmt.Errorf("connect to the target: %w", err)
 	}
 	defer to.close()
-	if nats, ok := to.(*natsTarget); ok && state.last.ends != nil {
-		if err := nats.rewind(ctx, &found, state.last.ends[0]); err != nil {
+	if nats, ok := to.(*natsTarget); ok && state.lastCheckpoint.endOffsets != nil {
+		if err := nats.rewind(ctx, &found, state.lastCheckpoint.endOffsets[0]); err != nil {
 			return fmt.Errorf("check the last batch at the target: %w", err)
 		}
 	}
-	if w.at, err = w.resume(ctx, state, found); err != nil {
+	if w.current, err = w.resume(ctx, state, found); err != nil {
 		return err
 	}
 	from, err := w.openSource(ctx, state)
@@ -106,7 +106,7 @@ func (w *worker) copy(ctx context.Context, from source, to target) error {
 		if err != nil {
 			return err
 		}
-		if w.at.next = max(w.at.next, after); w.at.next > w.saved && time.Since(savedAt) >= saveInterval {
+		if w.current.next = max(w.current.next, after); w.current.next > w.savedPosition && time.Since(savedAt) >= saveInterval {
 			if savedAt, err = time.Now(), w.save(ctx); err != nil {
 				return err
 			}
@@ -118,22 +118,22 @@ func (w *worker) copy(ctx context.Context, from source, to target) error {
 
 // write sends one batch, and returns the remaining messages.
 func (w *worker) write(ctx context.Context, to target, messages []message) ([]message, error) {
-	if messages[0].position.Epoch != w.at.epoch { // the database was restored, and may now be a copy
+	if messages[0].position.Epoch != w.current.epoch { // the database was restored, and may now be a copy
 		return nil, errReconnect
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	w.at.next = int64(messages[0].position.Offset)
+	w.current.next = int64(messages[0].position.Offset)
 	batch, size := firstBatch(messages, w.limit)
-	n, err := to.write(ctx, batch, w.at.ends)
+	n, err := to.write(ctx, batch, w.current.endOffsets)
 	if rejectsBatch(err) && len(batch) > 1 {
 		w.limit = size / 2
 		return nil, errReconnect
 	}
 	if err != nil {
-		return nil, fmt.Errorf("copy the message with offset %d: %w", w.at.next, err)
+		return nil, fmt.Errorf("copy the message with offset %d: %w", w.current.next, err)
 	}
-	w.at.next, w.limit = int64(messages[n-1].position.Offset)+1, min(w.limit+w.limit/64+1, batchBytes)
+	w.current.next, w.limit = int64(messages[n-1].position.Offset)+1, min(w.limit+w.limit/64+1, batchBytes)
 	return messages[n:], nil
 }
 
@@ -150,11 +150,11 @@ func firstBatch(messages []message, limit int) (batch []message, size int) {
 func (w *worker) probe(ctx context.Context, to target) error {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	ends, err := to.ends(ctx)
+	ends, err := to.endOffsets(ctx)
 	if err != nil {
 		return fmt.Errorf("check the target: %w", err)
 	}
-	if endsEarlier(ends, w.at.ends) {
+	if endsEarlier(ends, w.current.endOffsets) {
 		return errReconnect
 	}
 	return nil

@@ -36,11 +36,11 @@ type Broker struct {
 	// Timeout bounds Drain, Wait and the stop of each worker. Default: 30 s.
 	Timeout time.Duration
 
-	t       testing.TB
-	control string
-	skipped atomic.Bool              // the test has skipped time
-	working context.Context          //nolint:containedctx // it lasts as long as the test, or until a worker fails
-	fail    *context.CancelCauseFunc // a pointer keeps the struct comparable
+	t              testing.TB
+	control        string
+	hasSkippedTime atomic.Bool              // the test has skipped time
+	workerCtx      context.Context          //nolint:containedctx // it lasts as long as the test, or until a worker fails
+	fail           *context.CancelCauseFunc // a pointer keeps the struct comparable
 }
 
 // New returns an empty broker, which is deleted at the end of the test. It applies the configuration file, unless the name is
@@ -49,7 +49,7 @@ func New(t testing.TB, configurationFile string) *Broker {
 	t.Helper()
 	b := &Broker{t: t, Timeout: 30 * time.Second}
 	working, fail := context.WithCancelCause(t.Context())
-	b.working, b.fail = working, &fail
+	b.workerCtx, b.fail = working, &fail
 	var configuration []byte
 	if configurationFile != "" {
 		var err error
@@ -59,7 +59,7 @@ func New(t testing.TB, configurationFile string) *Broker {
 	// Detach from the test's context, which is cancelled before the cleanups run. They may still need the broker.
 	ctx, end := context.WithCancel(context.WithoutCancel(t.Context()))
 	t.Cleanup(end)
-	l, err := borrow(ctx, configuration)
+	l, err := requestBroker(ctx, configuration)
 	b.check(err)
 	b.DatabaseURL, b.control = l.DatabaseURL, l.ControlURL
 	b.Client, err = client.New(l.URL, client.Options{Client: "test"})
@@ -92,7 +92,7 @@ func (b *Broker) Drain(queue string, handle func(context.Context, api.Delivery) 
 	b.t.Helper()
 	var calls atomic.Int64
 	var config client.ConsumeConfig
-	if b.skipped.Load() { // messages that were due days apart must not be in flight together, or one could not cancel the next
+	if b.hasSkippedTime.Load() { // messages that were due days apart must not be in flight together, or one could not cancel the next
 		config.Prefetch = 1
 	}
 	b.runUntil("drain", command{Channel: queue}, func(ctx context.Context) error {
@@ -174,9 +174,9 @@ func (b *Broker) Go(worker func(ctx context.Context) error) {
 // letter or a stopped replication point in the flow fails the test at once, and so does a worker that has returned an error.
 func (b *Broker) Wait(id domain.MessageID) {
 	b.t.Helper()
-	_, err := b.call(b.working, "wait", command{MessageID: id})
+	_, err := b.call(b.workerCtx, "wait", command{MessageID: id})
 	if err != nil {
-		b.check(cmp.Or(context.Cause(b.working), err))
+		b.check(cmp.Or(context.Cause(b.workerCtx), err))
 	}
 }
 
@@ -184,7 +184,7 @@ func (b *Broker) Wait(id domain.MessageID) {
 // due times.
 func (b *Broker) SkipDelays() int {
 	b.t.Helper()
-	b.skipped.Store(true)
+	b.hasSkippedTime.Store(true)
 	return b.do("skip-delays", command{}).Skipped
 }
 
@@ -192,7 +192,7 @@ func (b *Broker) SkipDelays() int {
 // SkipDelays. The others are due that much sooner.
 func (b *Broker) SkipDelaysBy(by time.Duration) int {
 	b.t.Helper()
-	b.skipped.Store(true)
+	b.hasSkippedTime.Store(true)
 	return b.do("skip-time", command{By: api.Duration(by)}).Skipped
 }
 

@@ -19,7 +19,7 @@ import (
 	"leat/api"
 )
 
-const advice = "Install leat (docs/operations/install.md in its repository) into the PATH, set LEAT_PROGRAM to its path, " +
+const installAdvice = "Install leat (docs/operations/install.md in its repository) into the PATH, set LEAT_PROGRAM to its path, " +
 	"or set LEAT_SANDBOX_URL to the URL that a running leat sandbox has printed"
 
 // ownSandbox starts the sandbox of this test binary, and returns its URL. The sandbox stops when this process ends and
@@ -30,7 +30,7 @@ var ownSandbox = sync.OnceValues(func() (string, error) {
 		program, err = filepath.Abs(program)
 	}
 	if err != nil {
-		return "", fmt.Errorf("%w. %s", err, advice)
+		return "", fmt.Errorf("%w. %s", err, installAdvice)
 	}
 	var log bytes.Buffer // capture stderr: go test would wait for a child that inherited its output
 	cmd := exec.CommandContext(context.Background(), program, "sandbox", "--attached")
@@ -43,7 +43,7 @@ var ownSandbox = sync.OnceValues(func() (string, error) {
 		return "", err
 	}
 	if err := cmd.Start(); err != nil {
-		return "", fmt.Errorf("%w. %s", err, advice)
+		return "", fmt.Errorf("%w. %s", err, installAdvice)
 	}
 	url, err := bufio.NewReader(out).ReadString('\n')
 	if err != nil {
@@ -54,11 +54,11 @@ var ownSandbox = sync.OnceValues(func() (string, error) {
 	return strings.TrimSpace(url), nil
 })
 
-// loan holds the URLs of the broker that the sandbox created for a test.
-type loan struct{ URL, DatabaseURL, ControlURL string }
+// brokerURLs holds the URLs of the broker that the sandbox created for a test.
+type brokerURLs struct{ URL, DatabaseURL, ControlURL string }
 
-// borrow gets a broker, which the sandbox deletes when ctx ends.
-func borrow(ctx context.Context, configuration []byte) (l loan, err error) {
+// requestBroker gets a broker, which the sandbox deletes when ctx ends.
+func requestBroker(ctx context.Context, configuration []byte) (l brokerURLs, err error) {
 	url := strings.TrimSuffix(os.Getenv("LEAT_SANDBOX_URL"), "/")
 	if url == "" {
 		if url, err = ownSandbox(); err != nil {
@@ -92,5 +92,5 @@ func post(ctx context.Context, url string, body []byte) (io.ReadCloser, error) {
 	if json.NewDecoder(response.Body).Decode(&p) == nil && p.Code == "test_failed" {
 		return nil, errors.New(p.Detail)
 	}
-	return nil, fmt.Errorf("%s is not a leat sandbox (%s), and tests never use an ordinary broker. %s", request.URL.Host, response.Status, advice)
+	return nil, fmt.Errorf("%s is not a leat sandbox (%s), and tests never use an ordinary broker. %s", request.URL.Host, response.Status, installAdvice)
 }

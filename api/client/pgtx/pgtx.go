@@ -39,18 +39,18 @@ func PublishSQL(ctx context.Context, leat *client.Client, tx *sql.Tx, channel st
 // Cancel removes the ready and delayed messages of a routing key in a transaction of pgx, and returns their number. A
 // Publish after it replaces them. The transaction has to be read committed, and needs the right to call leat.cancel.
 func Cancel(ctx context.Context, tx pgx.Tx, queue, key string) (int64, error) {
-	return cancelled(queue, tx.QueryRow(ctx, cancelSQL, queue, key))
+	return scanCancelCount(queue, tx.QueryRow(ctx, cancelSQL, queue, key))
 }
 
 // CancelSQL is Cancel for a transaction of database/sql.
 func CancelSQL(ctx context.Context, tx *sql.Tx, queue, key string) (int64, error) {
-	return cancelled(queue, tx.QueryRowContext(ctx, cancelSQL, queue, key))
+	return scanCancelCount(queue, tx.QueryRowContext(ctx, cancelSQL, queue, key))
 }
 
 const cancelSQL = `-- pgtx.cancel
 select leat.cancel($1::text, $2::text)`
 
-func cancelled(queue string, row pgx.Row) (count int64, err error) {
+func scanCancelCount(queue string, row pgx.Row) (count int64, err error) {
 	if err := row.Scan(&count); err != nil {
 		return 0, fmt.Errorf("cancel in %s: %w", queue, err)
 	}
@@ -80,8 +80,8 @@ func publish(ctx context.Context, leat *client.Client, channel string, m api.Mes
 	handled.Cause(ctx, &m, leat.Causes(ctx))
 	var id int64
 	err = query(channel, base64.StdEncoding.EncodeToString(payload), m.RoutingKey, cmp.Or(string(m.Headers), "{}"),
-		cmp.Or(contentType, api.ContentJSON), fmt.Sprint(m.Priority), moment(m.DeliverAt), interval(m.Delay), moment(m.ExpiresAt),
-		interval(m.TTL), m.DedupID, api.FormatCauses(m.CausedBy), leat.Name()).Scan(&id)
+		cmp.Or(contentType, api.ContentJSON), fmt.Sprint(m.Priority), formatTime(m.DeliverAt), formatInterval(m.Delay), formatTime(m.ExpiresAt),
+		formatInterval(m.TTL), m.DedupID, api.FormatCauses(m.CausedBy), leat.Name()).Scan(&id)
 	if err != nil {
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}
@@ -103,14 +103,14 @@ func check(m *api.Message) error {
 	return nil
 }
 
-func moment(t *time.Time) string {
+func formatTime(t *time.Time) string {
 	if t == nil {
 		return ""
 	}
 	return t.UTC().Format(time.RFC3339Nano)
 }
 
-func interval(d api.Duration) string {
+func formatInterval(d api.Duration) string {
 	if d == 0 {
 		return ""
 	}

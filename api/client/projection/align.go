@@ -39,7 +39,7 @@ type partitionState struct {
 	partitions domain.MessageID
 }
 
-func basisOf(m client.Message, stored rows) partitionState {
+func partitionStateOf(m client.Message, stored rows) partitionState {
 	return partitionState{sourceOf(m), m.Lease, stored[m.Lease.Partition], stored[-1].MessageID}
 }
 
@@ -78,7 +78,7 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 				return err
 			}
 			stored, request.Offsets = held.rows, slices.Collect(maps.Values(held.rows))
-			if result, err = r.ask(running, request); err != nil {
+			if result, err = r.requestAlignment(running, request); err != nil {
 				return err
 			}
 			for _, row := range result.Store {
@@ -115,7 +115,7 @@ func (r *runner) bind(ctx context.Context, tx pgx.Tx, firsts map[int]client.Mess
 	return r.offsets.bind(ctx, tx, log.ID)
 }
 
-func (r *runner) ask(ctx context.Context, request domain.AlignRequest) (domain.Alignment, error) {
+func (r *runner) requestAlignment(ctx context.Context, request domain.AlignRequest) (domain.Alignment, error) {
 	ctx, cancel := context.WithTimeout(ctx, alignTimeout)
 	defer cancel()
 	result, err := r.leat.AlignPoint(ctx, r.offsets.stream, r.offsets.point, request)

@@ -168,7 +168,7 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 			if h, err = r.offsets.lock(running, tx, partitions); err != nil {
 				return err
 			}
-			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.partitionStates[n] != basisOf(firsts[n], h.rows) }); !follows {
+			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.partitionStates[n] != partitionStateOf(firsts[n], h.rows) }); !follows {
 				return nil
 			}
 			return r.apply(working, tx, batch, h)
@@ -186,7 +186,7 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 			}
 		}
 		for partition, m := range firsts {
-			r.partitionStates[partition] = basisOf(m, h.rows)
+			r.partitionStates[partition] = partitionStateOf(m, h.rows)
 		}
 	}
 	return nil

@@ -13,9 +13,9 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// frozenAfter is how long another projector's transaction may sit idle on locked offset rows before its session is
+// idleLockTimeout is how long another projector's transaction may sit idle on locked offset rows before its session is
 // terminated.
-const frozenAfter = 10 * time.Second
+const idleLockTimeout = 10 * time.Second
 
 const lockNotAvailable = "55P03"
 
@@ -23,17 +23,17 @@ const lockNotAvailable = "55P03"
 // a lack of resources, a shutdown, a lock timeout, and a primary that has become read-only.
 var temporaryState = regexp.MustCompile(`^(08|40|53|57P|55P03|25006)`)
 
-// Waiting cannot fix these failures to connect. wrongTarget ends only a projector that has never connected, because a
+// Waiting cannot fix these failures to connect. misconfigurationPattern ends only a projector that has never connected, because a
 // restore drops the database. The text decides, since some have no SQLSTATE, and others share theirs with an outage.
 var (
-	refused     = regexp.MustCompile(`SQLSTATE 28P01|SASL authentication failed|closed pool`)
-	wrongTarget = regexp.MustCompile(`SQLSTATE (3D000|42501)|role .* does not exist|no pg_hba.conf entry`)
+	permanentFailurePattern = regexp.MustCompile(`SQLSTATE 28P01|SASL authentication failed|closed pool`)
+	misconfigurationPattern = regexp.MustCompile(`SQLSTATE (3D000|42501)|role .* does not exist|no pg_hba.conf entry`)
 )
 
 // outageError marks a temporary outage, after which the projector waits and retries the transaction.
 type outageError struct {
-	of  string
-	err error
+	component string
+	err       error
 }
 
 func (e *outageError) Error() string { return e.err.Error() }
@@ -52,7 +52,7 @@ func stateOf(err error) string {
 // rows of the offsets table that the transaction locks.
 func (r *runner) transactWithRetry(running, working context.Context, rows []int, work func(pgx.Tx) error) error {
 	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
-	for pause, idle := time.Duration(0), frozenAfter; ; {
+	for pause, idle := time.Duration(0), idleLockTimeout; ; {
 		err := r.transact(running, working, work)
 		outage, ok := errors.AsType[*outageError](err)
 		if !ok {
@@ -61,7 +61,7 @@ func (r *runner) transactWithRetry(running, working context.Context, rows []int,
 		if running.Err() != nil || working.Err() != nil {
 			return errInterrupted
 		}
-		r.log.Warn("waiting for "+outage.of, "error", err)
+		r.log.Warn("waiting for "+outage.component, "error", err)
 		if stateOf(err) == lockNotAvailable && r.evict(running, rows, idle) {
 			idle *= 2 // wait longer next time, or two slow projectors could kill each other's sessions forever
 		}
@@ -90,7 +90,7 @@ func (r *runner) transact(running, working context.Context, work func(pgx.Tx) er
 	case err == nil:
 		return nil
 	case errors.Is(err, apptx.ErrPartialCommit), single && conn.IsClosed() && running.Err() == nil,
-		!began && (refused.MatchString(err.Error()) || !r.connected && wrongTarget.MatchString(err.Error())):
+		!began && (permanentFailurePattern.MatchString(err.Error()) || !r.connected && misconfigurationPattern.MatchString(err.Error())):
 		r.fail(err)
 		return errInterrupted
 	case lost || !began || ctx.Err() != nil || temporaryState.MatchString(stateOf(err)):

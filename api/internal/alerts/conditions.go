@@ -46,7 +46,7 @@ func unattendedQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if d := QueueUnattended(&b); d > unattendedFor {
 			found = append(found, finding{
-				ofQueue(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.messages(b.Ready, "ready message"), formatDuration(d)),
+				queueLabels(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.messages(b.Ready, "ready message"), formatDuration(d)),
 				command("consumers", b.Queue),
 			})
 		}
@@ -56,10 +56,10 @@ func unattendedQueues(s *State) (found []finding) {
 
 func longWaits(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if b.Wait <= longWait {
+		if b.Wait <= longWaitThreshold {
 			continue
 		}
-		f := finding{ofQueue(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, formatDuration(b.Wait)), command("trace", b.Oldest.String())}
+		f := finding{queueLabels(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, formatDuration(b.Wait)), command("trace", b.Oldest.String())}
 		if b.Paused {
 			f.detail, f.fix = f.detail+", because the queue is paused", command("resume", b.Queue)
 		}
@@ -68,11 +68,11 @@ func longWaits(s *State) (found []finding) {
 	return found
 }
 
-func longFlights(s *State) (found []finding) {
+func longInFlightQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if b.InFlightFor > b.ProcessingTimeout+longFlight {
+		if b.InFlightFor > b.ProcessingTimeout+inFlightGrace {
 			found = append(found, finding{
-				ofQueue(&b), b.InFlightFor.Seconds(), fmt.Sprintf("a consumer of queue %s has held a message for %s", b.Queue, formatDuration(b.InFlightFor)),
+				queueLabels(&b), b.InFlightFor.Seconds(), fmt.Sprintf("a consumer of queue %s has held a message for %s", b.Queue, formatDuration(b.InFlightFor)),
 				command("consumers", b.Queue),
 			})
 		}
@@ -84,7 +84,7 @@ func fullQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.Full != nil && *b.Full > almostFull {
 			found = append(found, finding{
-				ofQueue(&b), *b.Full, fmt.Sprintf("queue %s has used %.0f%% of its limit", b.Queue, *b.Full*100), command("channel show", b.Queue),
+				queueLabels(&b), *b.Full, fmt.Sprintf("queue %s has used %.0f%% of its limit", b.Queue, *b.Full*100), command("channel show", b.Queue),
 			})
 		}
 	}
@@ -95,7 +95,7 @@ func newDeadLetters(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.NewDead > 0 {
 			found = append(found, finding{
-				ofQueue(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.messages(b.NewDead, "dead letter"), formatDuration(NewDeadLetter)),
+				queueLabels(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.messages(b.NewDead, "dead letter"), formatDuration(NewDeadLetter)),
 				command("dead-letters count", b.Queue),
 			})
 		}
@@ -107,7 +107,7 @@ func openCircuits(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.OpenCircuits > 0 {
 			found = append(found, finding{
-				ofQueue(&b), float64(b.OpenCircuits), fmt.Sprintf("queue %s has %s", b.Queue, many(b.OpenCircuits, "blocked routing key")),
+				queueLabels(&b), float64(b.OpenCircuits), fmt.Sprintf("queue %s has %s", b.Queue, pluralize(b.OpenCircuits, "blocked routing key")),
 				command("circuit list --queue=" + literal.ShellWord(b.Queue)),
 			})
 		}
@@ -119,8 +119,8 @@ func unattendedPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
 		if d := PointUnattended(&p, s.Status.Now); d > unattendedFor {
 			found = append(found, finding{
-				ofPoint(&p), d.Seconds(),
-				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, many(p.Lag, "message"), formatDuration(d)),
+				pointLabels(&p), d.Seconds(),
+				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, pluralize(p.Lag, "message"), formatDuration(d)),
 				command("point show", p.Stream, p.Name),
 			})
 		}
@@ -130,9 +130,9 @@ func unattendedPoints(s *State) (found []finding) {
 
 func laggingPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
-		if p.Age > longWait {
+		if p.Age > longWaitThreshold {
 			found = append(found, finding{
-				ofPoint(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, formatDuration(p.Age)),
+				pointLabels(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, formatDuration(p.Age)),
 				command("point show", p.Stream, p.Name),
 			})
 		}
@@ -142,7 +142,7 @@ func laggingPoints(s *State) (found []finding) {
 
 func laggingMirrors(s *State) (found []finding) {
 	for _, m := range s.Mirrors {
-		if m.Age > longWait {
+		if m.Age > longWaitThreshold {
 			found = append(found, finding{
 				map[string]string{"mirror": m.Name}, m.Age.Seconds(), fmt.Sprintf("mirror %s is %s behind", m.Name, formatDuration(m.Age)), command("mirror show", m.Name),
 			})
@@ -155,8 +155,8 @@ func lostMessages(s *State) (found []finding) {
 	for _, p := range s.Points {
 		if p.Lost > 0 {
 			found = append(found, finding{
-				ofPoint(&p), float64(p.Lost),
-				fmt.Sprintf("retention has removed %s of stream %s that point %s had not committed: its readers get offset_gone", many(p.Lost, "message"), p.Stream, p.Name),
+				pointLabels(&p), float64(p.Lost),
+				fmt.Sprintf("retention has removed %s of stream %s that point %s had not committed: its readers get offset_gone", pluralize(p.Lost, "message"), p.Stream, p.Name),
 				literal.ShellCommand("leat point reset", []string{p.Stream, p.Name}, "--from", "earliest"),
 			})
 		}
@@ -165,7 +165,7 @@ func lostMessages(s *State) (found []finding) {
 		if m.Lost > 0 {
 			found = append(found, finding{
 				labels: map[string]string{"mirror": m.Name}, size: float64(m.Lost),
-				detail: fmt.Sprintf("retention has removed %s that the target of mirror %s lacks: stop and declare the mirror to accept the gap", many(m.Lost, "message"), m.Name),
+				detail: fmt.Sprintf("retention has removed %s that the target of mirror %s lacks: stop and declare the mirror to accept the gap", pluralize(m.Lost, "message"), m.Name),
 			})
 		}
 	}
@@ -176,7 +176,7 @@ func stoppedPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
 		if offset, stopped := p.StoppedAt(); stopped {
 			found = append(found, finding{
-				ofPoint(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s has stopped: %s", p.Name, p.Stream, p.Paused),
+				pointLabels(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s has stopped: %s", p.Name, p.Stream, p.Paused),
 				command("resume", p.Stream, p.Name) + " -- once its handler is fixed; or " + command("point skip", p.Stream, p.Name, offset.String()),
 			})
 		}
@@ -216,11 +216,11 @@ func stoppedReaders(s *State) (found []finding) {
 	return found
 }
 
-// held returns an alert condition that fires when the named "leat doctor" check finds a transaction that has been open
+// longTransactionCondition returns an alert condition that fires when the named "leat doctor" check finds a transaction that has been open
 // for too long.
-func held(check string) func(*State) []finding {
+func longTransactionCondition(check string) func(*State) []finding {
 	return func(s *State) []finding {
-		for _, fault := range s.Status.Held(vacuumHeld, logHeld) {
+		for _, fault := range s.Status.Held(vacuumHeldThreshold, logHeldThreshold) {
 			if fault.Check == check {
 				return []finding{{detail: fault.Detail, fix: fault.Mend}}
 			}
@@ -231,7 +231,7 @@ func held(check string) func(*State) []finding {
 
 func laggingArchive(s *State) []finding {
 	a := s.Status.Archive
-	if a == nil || a.Failure == "" && a.Lag <= a.Interval+archiveLate {
+	if a == nil || a.Failure == "" && a.Lag <= a.Interval+archiveLagGrace {
 		return nil
 	}
 	f := finding{size: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, formatDuration(a.Lag))}
@@ -282,9 +282,9 @@ func fullDisk(s *State) []finding {
 	}
 }
 
-func ofQueue(b *queries.Backlog) map[string]string { return map[string]string{"queue": b.Queue} }
+func queueLabels(b *queries.Backlog) map[string]string { return map[string]string{"queue": b.Queue} }
 
-func ofPoint(p *eventstore.Point) map[string]string {
+func pointLabels(p *eventstore.Point) map[string]string {
 	return map[string]string{"stream": p.Stream, "point": p.Name}
 }
 
@@ -292,7 +292,7 @@ func command(name string, arguments ...string) string {
 	return literal.ShellCommand("leat "+name, arguments)
 }
 
-func many(n int64, noun string) string {
+func pluralize(n int64, noun string) string {
 	if n != 1 {
 		noun += "s"
 	}
@@ -304,12 +304,12 @@ func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d >= 2*day:
-		return many(int64(d/day), "day")
+		return pluralize(int64(d/day), "day")
 	case d >= 2*time.Hour:
-		return many(int64(d/time.Hour), "hour")
+		return pluralize(int64(d/time.Hour), "hour")
 	case d >= 2*time.Minute:
-		return many(int64(d/time.Minute), "minute")
+		return pluralize(int64(d/time.Minute), "minute")
 	default:
-		return many(int64(d/time.Second), "second")
+		return pluralize(int64(d/time.Second), "second")
 	}
 }

@@ -10,15 +10,15 @@ const (
 	// NewDeadLetter is how long a dead letter counts as new.
 	NewDeadLetter = 10 * time.Minute
 
-	unattendedFor = time.Minute
-	longWait      = 5 * time.Minute
-	longFlight    = 15 * time.Minute // how long a message may stay in flight beyond the queue's processing timeout
-	almostFull    = 0.9
-	logHeld       = time.Minute
-	vacuumHeld    = 10 * time.Minute
-	taskOverdue   = 10 * time.Minute
-	archiveLate   = 30 * time.Minute // tolerated archive lag beyond the archive interval
-	diskWarning   = 3 * 24 * time.Hour
+	unattendedFor       = time.Minute
+	longWaitThreshold   = 5 * time.Minute
+	inFlightGrace       = 15 * time.Minute // how long a message may stay in flight beyond the queue's processing timeout
+	almostFull          = 0.9
+	logHeldThreshold    = time.Minute
+	vacuumHeldThreshold = 10 * time.Minute
+	taskOverdue         = 10 * time.Minute
+	archiveLagGrace     = 30 * time.Minute // tolerated archive lag beyond the archive interval
+	diskWarning         = 3 * 24 * time.Hour
 )
 
 // Rule is an alert rule.
@@ -66,16 +66,16 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatMessagesWait", For: 5 * time.Minute,
-		Expr:    exceedsExpr("queue", "queue_longest_wait_seconds", longWait),
+		Expr:    exceedsExpr("queue", "queue_longest_wait_seconds", longWaitThreshold),
 		Summary: "A message in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.",
 		title:   "Messages wait too long", check: "queues", find: longWaits,
 	},
 	{
 		Name: "LeatMessagesStayInFlight", For: 5 * time.Minute,
 		Expr: "max by (queue) (leat_queue_oldest_unacked_seconds)" +
-			fmt.Sprintf("\n> max by (queue) (leat_queue_processing_timeout_seconds) + %.0f", longFlight.Seconds()),
+			fmt.Sprintf("\n> max by (queue) (leat_queue_processing_timeout_seconds) + %.0f", inFlightGrace.Seconds()),
 		Summary: "A consumer of the queue {{ $labels.queue }} has held a message for {{ $value | humanizeDuration }}.",
-		title:   "Messages stay in flight", check: "queues", find: longFlights,
+		title:   "Messages stay in flight", check: "queues", find: longInFlightQueues,
 	},
 	{
 		Name: "LeatQueueAlmostFull", For: 5 * time.Minute,
@@ -91,13 +91,13 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatStreamLag", For: 5 * time.Minute,
-		Expr:    exceedsExpr("stream, point", "stream_point_lag_seconds", longWait),
+		Expr:    exceedsExpr("stream, point", "stream_point_lag_seconds", longWaitThreshold),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.",
 		title:   "Replication points lag", check: "readers", find: laggingPoints,
 	},
 	{
 		Name: "LeatMirrorLag", For: 5 * time.Minute,
-		Expr:    exceedsExpr("mirror", "mirror_lag_seconds", longWait),
+		Expr:    exceedsExpr("mirror", "mirror_lag_seconds", longWaitThreshold),
 		Summary: "The mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind.",
 		title:   "Mirrors lag", check: "readers", find: laggingMirrors,
 	},
@@ -122,20 +122,20 @@ var Rules = []Rule{
 	},
 	{
 		Name:    "LeatLogHeldBack",
-		Expr:    fmt.Sprintf("max(leat_log_settled_held_seconds) > %.0f", logHeld.Seconds()),
+		Expr:    fmt.Sprintf("max(leat_log_settled_held_seconds) > %.0f", logHeldThreshold.Seconds()),
 		Summary: "An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.",
-		title:   "The log is held back", check: "log", find: held("log"),
+		title:   "The log is held back", check: "log", find: longTransactionCondition("log"),
 	},
 	{
 		Name:    "LeatVacuumHeldBack",
-		Expr:    fmt.Sprintf("max(leat_database_horizon_held_seconds) > %.0f", vacuumHeld.Seconds()),
+		Expr:    fmt.Sprintf("max(leat_database_horizon_held_seconds) > %.0f", vacuumHeldThreshold.Seconds()),
 		Summary: "A session has held back vacuum for {{ $value | humanizeDuration }}.",
-		title:   "Vacuum is held back", check: "horizon", find: held("horizon"),
+		title:   "Vacuum is held back", check: "horizon", find: longTransactionCondition("horizon"),
 	},
 	{
 		Name: "LeatArchiveLag", For: 5 * time.Minute,
 		Expr: fmt.Sprintf("max(leat_archive_lag_seconds) > max(leat_archive_interval_seconds) + %.0f"+
-			"\nor max(leat_archive_lag_seconds) and max(leat_archive_failed) > 0", archiveLate.Seconds()),
+			"\nor max(leat_archive_lag_seconds) and max(leat_archive_failed) > 0", archiveLagGrace.Seconds()),
 		Summary: "The archive is {{ $value | humanizeDuration }} behind, and retention waits for it.",
 		title:   "The archive lags", check: "archive", find: laggingArchive,
 	},

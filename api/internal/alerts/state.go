@@ -57,9 +57,9 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 // messages formats a queue's message count with a noun. It prefixes "at least" if the queues were only partly counted.
 func (s *State) messages(n int64, noun string) string {
 	if s.Partial {
-		return "at least " + many(n, noun)
+		return "at least " + pluralize(n, noun)
 	}
-	return many(n, noun)
+	return pluralize(n, noun)
 }
 
 // finding is one instance of a firing alert, such as a stuck queue.

@@ -40,10 +40,10 @@ type Entry struct {
 
 // Inbox is the rows of one consumer in an inbox's table.
 type Inbox struct {
-	table           string // quoted identifier
-	consumer, notes string // notes is the consumer name of the bookkeeping rows
-	readable        atomic.Bool
-	warning         sync.Once
+	table                         string // quoted identifier
+	consumer, bookkeepingConsumer string // notes is the consumer name of the bookkeeping rows
+	readable                      atomic.Bool
+	warning                       sync.Once
 }
 
 // NewInbox returns the inbox of a consumer. The table defaults to leat_inbox.
@@ -51,7 +51,7 @@ func NewInbox(consumer, table string) (*Inbox, error) {
 	if consumer == "" {
 		return nil, errors.New("new inbox: the consumer has no name")
 	}
-	return &Inbox{table: Quote(cmp.Or(table, "leat_inbox")), consumer: consumer, notes: "leat:" + consumer}, nil
+	return &Inbox{table: Quote(cmp.Or(table, "leat_inbox")), consumer: consumer, bookkeepingConsumer: "leat:" + consumer}, nil
 }
 
 // A table of this name in a later schema of the search path is another inbox.
@@ -64,10 +64,10 @@ func (b *Inbox) Create(ctx context.Context, db DB) error {
 		return CreateTable(ctx, tx, b.table, missingSQL, "leat_inbox", `consumer text not null, message text not null,
 			at timestamptz not null default clock_timestamp(), primary key (consumer, message)`)
 	})
-	return b.failed("create", err)
+	return b.wrapError("create", err)
 }
 
-func (b *Inbox) failed(action string, err error) error {
+func (b *Inbox) wrapError(action string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -91,7 +91,7 @@ func (b *Inbox) Once(ctx context.Context, db DB, e Entry, effect func(pgx.Tx) er
 // Enter records an entry, and reports whether it is new.
 func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
 	first, err = b.enter(ctx, tx, e)
-	return first && err == nil, b.failed("enter", err)
+	return first && err == nil, b.wrapError("enter", err)
 }
 
 func (b *Inbox) enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
@@ -150,7 +150,7 @@ func (b *Inbox) prefix(ctx context.Context, tx pgx.Tx, e Entry) (string, error) 
 	log, rows := "log:"+string(e.Log), 0
 	count := func() error {
 		return tx.QueryRow(ctx, `-- inbox.home
-			select count(*) from `+b.table+` where consumer = $1 and message in ('adopted', $2)`, b.notes, log).Scan(&rows)
+			select count(*) from `+b.table+` where consumer = $1 and message in ('adopted', $2)`, b.bookkeepingConsumer, log).Scan(&rows)
 	}
 	err := count()
 	if err == nil && rows == 0 {
@@ -158,7 +158,7 @@ func (b *Inbox) prefix(ctx context.Context, tx pgx.Tx, e Entry) (string, error) 
 			with claim as (
 				insert into `+b.table+` (consumer, message, at) values ($1, 'adopted', '9999-01-01') on conflict do nothing returning 1
 			)
-			insert into `+b.table+` (consumer, message, at) select $1, $2, '9999-01-01' from claim on conflict do nothing`, b.notes, log); err == nil {
+			insert into `+b.table+` (consumer, message, at) select $1, $2, '9999-01-01' from claim on conflict do nothing`, b.bookkeepingConsumer, log); err == nil {
 			err = count()
 		}
 	}
@@ -177,7 +177,7 @@ func (b *Inbox) add(ctx context.Context, tx pgx.Tx, kind, key string) (added boo
 	err = tx.QueryRow(ctx, `-- inbox.enter
 		with entry as (insert into `+b.table+` (consumer, message) values ($1, $2) on conflict do nothing returning 1),
 		tag as (insert into `+b.table+` (consumer, message) select $3::text, $4::text from entry where $4::text <> '' on conflict do nothing)
-		select exists (select from entry)`, b.consumer, key, b.notes, tag).Scan(&added)
+		select exists (select from entry)`, b.consumer, key, b.bookkeepingConsumer, tag).Scan(&added)
 	if err != nil || added || tag == "" || !b.readable.Load() {
 		return added, err
 	}
@@ -186,7 +186,7 @@ func (b *Inbox) add(ctx context.Context, tx pgx.Tx, kind, key string) (added boo
 	}
 	result, err := tx.Exec(ctx, `-- inbox.share
 		insert into `+b.table+` (consumer, message) select consumer, $2 from `+b.table+` where consumer = $1 and message = $3
-		on conflict do nothing`, b.notes, tag, other+":"+key)
+		on conflict do nothing`, b.bookkeepingConsumer, tag, other+":"+key)
 	return result.RowsAffected() == 1, err
 }
 
@@ -203,6 +203,6 @@ func (b *Inbox) Prune(ctx context.Context, db Execer, age time.Duration) (int64,
 		delete from `+b.table+` entry where consumer = $1 and at < clock_timestamp() - $3::interval and not exists (
 			select from `+b.table+` tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
 			  and tag.at >= clock_timestamp() - $3::interval)`,
-		b.consumer, b.notes, pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
-	return tag.RowsAffected(), b.failed("prune", err)
+		b.consumer, b.bookkeepingConsumer, pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
+	return tag.RowsAffected(), b.wrapError("prune", err)
 }

@@ -71,10 +71,10 @@ func Run(ctx context.Context, db DB, work func(pgx.Tx) error) (lost bool, err er
 type sharedTx struct {
 	pgx.Tx
 
-	id        int64
-	deferred  bool // the application has asked for a commit
-	committed bool // a statement of the application has really committed
-	err       error
+	id              int64
+	commitRequested bool // the application has asked for a commit
+	committed       bool // a statement of the application has really committed
+	err             error
 }
 
 func (t *sharedTx) run(ctx context.Context, work func(pgx.Tx) error) error {
@@ -110,7 +110,7 @@ func hasCommitted(ctx context.Context, conn *pgx.Conn, id int64) (committed bool
 // for the harmless one that follows a commit.
 func ForHandler(tx pgx.Tx) pgx.Tx {
 	if shared, ok := tx.(*sharedTx); ok {
-		shared.deferred = false
+		shared.commitRequested = false
 	}
 	return tx
 }
@@ -132,13 +132,13 @@ func (t *sharedTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.Co
 }
 
 func (t *sharedTx) Commit(context.Context) error {
-	t.deferred = true
+	t.commitRequested = true
 	return t.err
 }
 
 func (t *sharedTx) Rollback(context.Context) error {
-	if t.deferred { // the usual "defer tx.Rollback(ctx)"
-		t.deferred = false
+	if t.commitRequested { // the usual "defer tx.Rollback(ctx)"
+		t.commitRequested = false
 		return pgx.ErrTxClosed
 	}
 	t.err = errRolledBack

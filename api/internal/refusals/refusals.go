@@ -25,17 +25,17 @@ const (
 
 // Log logs error responses. Create it with New.
 type Log struct {
-	logger                  *slog.Logger
-	refused, unable, failed budget
+	logger                       *slog.Logger
+	refused, unavailable, failed budget
 }
 
 // New returns a Log that writes error responses to logger.
 func New(logger *slog.Logger) *Log {
 	return &Log{
-		logger:  logger,
-		refused: budget{logger: logger, level: slog.LevelInfo, message: "request refused"},
-		unable:  budget{logger: logger, level: slog.LevelError, message: "request failed"},
-		failed:  budget{logger: logger, level: slog.LevelError, message: "request failed"},
+		logger:      logger,
+		refused:     budget{logger: logger, level: slog.LevelInfo, message: "request refused"},
+		unavailable: budget{logger: logger, level: slog.LevelError, message: "request failed"},
+		failed:      budget{logger: logger, level: slog.LevelError, message: "request failed"},
 	}
 }
 
@@ -47,7 +47,7 @@ func (l *Log) Problem(err error, path, id string, who ...slog.Attr) (*api.Proble
 	switch api.CloseCodeOf(p.Code) { // classify by close code, which also covers WebSocket-only errors
 	case api.CloseGoingAway:
 	case api.CloseNotReady:
-		l.unable.log(p, append(who, slog.Any("error", withCause(err))))
+		l.unavailable.log(p, append(who, slog.Any("error", withCause(err))))
 	case api.CloseInternal: // has its own log rate limit, so that an outage cannot hide a bug
 		l.failed.log(p, append(who, slog.Any("error", withCause(err))))
 	default:
@@ -98,14 +98,14 @@ func (b *budget) take() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.used == 0 {
-		time.AfterFunc(window, b.end)
+		time.AfterFunc(window, b.endWindow)
 	}
 	b.used++
 	return b.used <= maxLines
 }
 
-// end ends the window, and logs how many lines were left out.
-func (b *budget) end() {
+// endWindow ends the window, and logs how many lines were left out.
+func (b *budget) endWindow() {
 	b.mu.Lock()
 	leftOut := b.used - maxLines
 	b.used = 0

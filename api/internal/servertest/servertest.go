@@ -30,9 +30,9 @@ type Broker struct {
 	// Stop ends the broker gracefully, and waits for that. The end of the test calls it too.
 	Stop func()
 
-	t     testing.TB
-	tasks sync.Map   // the periodic tasks, by name
-	turn  sync.Mutex // a task never runs twice at once
+	t      testing.TB
+	tasks  sync.Map   // the periodic tasks, by name
+	taskMu sync.Mutex // a task never runs twice at once
 }
 
 type task = func(context.Context) (time.Duration, error)
@@ -90,8 +90,8 @@ func (b *Broker) RunTask(name string) {
 		run, found = b.tasks.Load(name)
 		return found
 	}, time.Minute, time.Millisecond, "the broker has no task %q, or runs it by itself", name)
-	b.turn.Lock()
-	defer b.turn.Unlock()
+	b.taskMu.Lock()
+	defer b.taskMu.Unlock()
 	_, err := run.(task)(b.t.Context())
 	require.NoError(b.t, err, name)
 }
@@ -105,16 +105,16 @@ var (
 // happens as time passes.
 func Periodic(t testing.TB) {
 	t.Helper()
-	periodic.Store(topName(t), true)
+	periodic.Store(topLevelTestName(t), true)
 }
 
 func isPeriodic(t testing.TB) bool {
 	t.Helper()
-	_, asked := periodic.Load(topName(t))
-	return asked || alwaysPeriodic.MatchString(topName(t))
+	_, asked := periodic.Load(topLevelTestName(t))
+	return asked || alwaysPeriodic.MatchString(topLevelTestName(t))
 }
 
-func topName(t testing.TB) string {
+func topLevelTestName(t testing.TB) string {
 	t.Helper()
 	name, _, _ := strings.Cut(t.Name(), "/")
 	return name

@@ -15,16 +15,16 @@ import (
 type Stream struct {
 	api.Streams // nil; embedded only to name the interface that Subscribe implements
 
-	mu       sync.Mutex
-	name     string
-	epoch    eventstore.Position
-	messages []*eventstore.StreamMessage
-	points   map[string]eventstore.Offset // next offset of each point
-	holders  map[string]*Subscription
-	subs     map[*Subscription]struct{}
-	changed  chan struct{}
-	failing  error // error of all commits; nil if they succeed
-	commits  int
+	mu        sync.Mutex
+	name      string
+	epoch     eventstore.Position
+	messages  []*eventstore.StreamMessage
+	points    map[string]eventstore.Offset // next offset of each point
+	holders   map[string]*Subscription
+	subs      map[*Subscription]struct{}
+	changed   chan struct{}
+	commitErr error // error of all commits; nil if they succeed
+	commits   int
 }
 
 // New makes a stream.
@@ -54,7 +54,7 @@ func (s *Stream) End(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sub := range s.subs {
-		sub.ended = reason
+		sub.endErr = reason
 	}
 	s.wake()
 }
@@ -73,7 +73,7 @@ func (s *Stream) Assign(leases ...eventstore.Lease) {
 func (s *Stream) FailCommits(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.failing = err
+	s.commitErr = err
 }
 
 // Subscribers returns the number of subscribers.
@@ -116,7 +116,7 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 	case r.Start.Kind == eventstore.StartOffset && r.Start.Offset > end:
 		return nil, &eventstore.Error{Code: eventstore.OffsetAhead, Message: "The offset is ahead.", Index: -1, Resume: here}
 	}
-	sub := &Subscription{s: s, r: r, pattern: r.Pattern}
+	sub := &Subscription{stream: s, request: r, pattern: r.Pattern}
 	switch r.Start.Kind {
 	case eventstore.StartLatest, eventstore.StartTime:
 		sub.next = end
@@ -130,7 +130,7 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 		}
 		s.points[r.Point] = sub.next
 		if old := s.holders[r.Point]; old != nil {
-			old.ended = eventstore.NewError(eventstore.PointTaken, "Another consumer reads with point %q now.", r.Point)
+			old.endErr = eventstore.NewError(eventstore.PointTaken, "Another consumer reads with point %q now.", r.Point)
 			s.wake()
 		}
 		s.holders[r.Point] = sub
@@ -140,26 +140,26 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 	}
 	at.Next = eventstore.StreamPosition{Epoch: s.epoch, Offset: sub.next}
 	sub.acked = sub.next
-	sub.at = at
+	sub.subscribed = at
 	s.subs[sub] = struct{}{}
 	return sub, nil
 }
 
 // Subscription is an api.Subscription.
 type Subscription struct {
-	s        *Stream
-	r        eventstore.SubscribeRequest
-	pattern  string
-	at       eventstore.Subscribed
-	next     eventstore.Offset
-	acked    eventstore.Offset // first offset that is not acknowledged
-	ended    error
-	assigned bool
-	leases   []eventstore.Lease
+	stream     *Stream
+	request    eventstore.SubscribeRequest
+	pattern    string
+	subscribed eventstore.Subscribed
+	next       eventstore.Offset
+	acked      eventstore.Offset // first offset that is not acknowledged
+	endErr     error
+	assigned   bool
+	leases     []eventstore.Lease
 }
 
 // Subscribed says where the subscription began.
-func (u *Subscription) Subscribed() eventstore.Subscribed { return u.at }
+func (u *Subscription) Subscribed() eventstore.Subscribed { return u.subscribed }
 
 // Next returns at most 1000 messages.
 func (u *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
@@ -184,60 +184,60 @@ func (u *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 }
 
 func (u *Subscription) endReason() error {
-	u.s.mu.Lock()
-	defer u.s.mu.Unlock()
-	return u.ended
+	u.stream.mu.Lock()
+	defer u.stream.mu.Unlock()
+	return u.endErr
 }
 
 func (u *Subscription) take() (batch eventstore.StreamBatch, ready bool, changed chan struct{}) {
-	u.s.mu.Lock()
-	defer u.s.mu.Unlock()
-	end := eventstore.Offset(len(u.s.messages))
+	u.stream.mu.Lock()
+	defer u.stream.mu.Unlock()
+	end := eventstore.Offset(len(u.stream.messages))
 	upto := min(end, u.next+1000)
-	if u.r.Window > 0 {
-		upto = min(upto, u.acked+eventstore.Offset(u.r.Window))
+	if u.request.Window > 0 {
+		upto = min(upto, u.acked+eventstore.Offset(u.request.Window))
 	}
 	for ; u.next < upto; u.next++ {
-		batch.Messages = append(batch.Messages, u.s.messages[u.next])
+		batch.Messages = append(batch.Messages, u.stream.messages[u.next])
 	}
 	batch.Assigned, batch.Held, u.assigned = u.assigned, u.leases, false
 	for _, lease := range batch.Held {
 		batch.Partitions = append(batch.Partitions, lease.Partition)
 	}
-	batch.Next = eventstore.StreamPosition{Epoch: u.s.epoch, Offset: u.next}
+	batch.Next = eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: u.next}
 	batch.End = end
-	return batch, len(batch.Messages) > 0 || batch.Assigned, u.s.changed
+	return batch, len(batch.Messages) > 0 || batch.Assigned, u.stream.changed
 }
 
 // Ack frees space in the flow-control window.
 func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
-	u.s.mu.Lock()
-	defer u.s.mu.Unlock()
+	u.stream.mu.Lock()
+	defer u.stream.mu.Unlock()
 	if offset >= u.next {
 		return &eventstore.Error{
 			Code: eventstore.OffsetAhead, Message: "Offset was not delivered.", Index: -1,
-			Resume: &eventstore.StreamPosition{Epoch: u.s.epoch, Offset: u.next},
+			Resume: &eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: u.next},
 		}
 	}
 	u.acked = max(u.acked, offset+1)
-	u.s.wake()
+	u.stream.wake()
 	return nil
 }
 
 // Commit moves the point.
 func (u *Subscription) Commit(_ context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
-	u.s.mu.Lock()
-	failing, point := u.s.failing, u.s.points[u.r.Point]
-	resume := &eventstore.StreamPosition{Epoch: u.s.epoch, Offset: point}
-	u.s.mu.Unlock()
+	u.stream.mu.Lock()
+	failing, point := u.stream.commitErr, u.stream.points[u.request.Point]
+	resume := &eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: point}
+	u.stream.mu.Unlock()
 	switch {
 	case failing != nil:
 		return failing
-	case u.r.Point == "":
+	case u.request.Point == "":
 		return eventstore.NewError(eventstore.PointNotFound, "The subscription has no point.")
 	case u.endReason() != nil:
 		return u.endReason()
-	case last.Epoch != u.s.epoch:
+	case last.Epoch != u.stream.epoch:
 		return &eventstore.Error{Code: eventstore.EpochChanged, Message: "That was another stream.", Index: -1, Resume: resume}
 	case last.Offset < point-1:
 		return &eventstore.Error{Code: eventstore.CommitBehind, Message: "The point is further on.", Index: -1, Resume: resume}
@@ -245,20 +245,20 @@ func (u *Subscription) Commit(_ context.Context, by eventstore.Lease, last event
 	if err := u.Ack(by, last.Offset); err != nil {
 		return err
 	}
-	u.s.mu.Lock()
-	defer u.s.mu.Unlock()
-	u.s.points[u.r.Point] = last.Offset + 1
-	u.s.commits++
+	u.stream.mu.Lock()
+	defer u.stream.mu.Unlock()
+	u.stream.points[u.request.Point] = last.Offset + 1
+	u.stream.commits++
 	return nil
 }
 
 // Close gives up the point.
 func (u *Subscription) Close() {
-	u.s.mu.Lock()
-	defer u.s.mu.Unlock()
-	delete(u.s.subs, u)
-	if u.s.holders[u.r.Point] == u {
-		delete(u.s.holders, u.r.Point)
+	u.stream.mu.Lock()
+	defer u.stream.mu.Unlock()
+	delete(u.stream.subs, u)
+	if u.stream.holders[u.request.Point] == u {
+		delete(u.stream.holders, u.request.Point)
 	}
 }
 

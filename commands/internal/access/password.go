@@ -24,12 +24,12 @@ type cost struct {
 
 const phcFormat = "$argon2id$v=19$m=%d,t=%d,p=%d$"
 
-// hashing is a semaphore that limits the memory used by concurrent password hashing.
-var hashing = make(chan struct{}, 2)
+// hashSemaphore is a semaphore that limits the memory used by concurrent password hashing.
+var hashSemaphore = make(chan struct{}, 2)
 
 func (c cost) hash(password string, salt []byte) []byte {
-	hashing <- struct{}{}
-	defer func() { <-hashing }()
+	hashSemaphore <- struct{}{}
+	defer func() { <-hashSemaphore }()
 	return argon2.IDKey([]byte(password), salt, c.passes, c.memory, c.threads, 32)
 }
 

@@ -71,9 +71,9 @@ func (c *Coalescer[J]) Submit(ctx context.Context, j J) error {
 	c.mu.Lock()
 	c.queue = append(c.queue, mine)
 	c.items += items(j)
-	if c.running == 0 && c.gatherer.last <= 1 && !hasDeadline {
+	if c.running == 0 && c.gatherer.lastBatchCallers <= 1 && !hasDeadline {
 		c.running++
-		batch := c.take()
+		batch := c.takeBatch()
 		c.mu.Unlock()
 		c.runBatch(batch)
 		c.handOver()
@@ -133,7 +133,7 @@ func (c *Coalescer[J]) runBatches() {
 	for {
 		c.gather()
 		c.mu.Lock()
-		batch := c.take()
+		batch := c.takeBatch()
 		c.mu.Unlock()
 		if batch == nil {
 			return
@@ -172,9 +172,9 @@ func (c *Coalescer[J]) gather() {
 	wait()
 }
 
-// take dequeues the next batch. If the queue is empty, it returns nil and stops counting the calling goroutine as
+// takeBatch dequeues the next batch. If the queue is empty, it returns nil and stops counting the calling goroutine as
 // running. The caller holds mu.
-func (c *Coalescer[J]) take() []*call[J] {
+func (c *Coalescer[J]) takeBatch() []*call[J] {
 	c.gatherer.Begin()
 	n, items, weight := 0, 0, 0
 	for n < len(c.queue) {

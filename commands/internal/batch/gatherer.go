@@ -6,10 +6,10 @@ import (
 
 // Limits on how long a Gatherer waits.
 const (
-	gatherShare = 4 // wait up to 1/4 of the last batch's duration
-	mergeShare  = 2 // when merging two groups of callers, wait up to 1/2 of the last batch's duration
-	maxGather   = 2 * time.Millisecond
-	mergePause  = 32 // number of Merge calls to ignore after an attempt to merge has timed out
+	gatherWaitDivisor = 4 // wait up to 1/4 of the last batch's duration
+	mergeWaitDivisor  = 2 // when merging two groups of callers, wait up to 1/2 of the last batch's duration
+	maxGatherWait     = 2 * time.Millisecond
+	mergePause        = 32 // number of Merge calls to ignore after an attempt to merge has timed out
 )
 
 // Gatherer keeps callers that send requests in a loop together in one batch. Callers that get their responses together
@@ -18,24 +18,24 @@ const (
 // So a batch that would be smaller than the last waits for the missing callers: for at most a quarter of the last
 // batch's duration, or half of it after Merge. A lone caller never waits. The owner's mutex guards a Gatherer.
 type Gatherer struct {
-	last   int           // callers in the last batch
-	others int           // callers that queued during the last batch, to be merged with its callers
-	pause  int           // remaining Merge calls to ignore after a timeout; see mergePause
-	took   time.Duration // duration of the last batch
-	full   chan struct{} // closed when enough callers have come; nil: no batch waits
+	lastBatchCallers  int           // callers in the last batch
+	queuedCallers     int           // callers that queued during the last batch, to be merged with its callers
+	pause             int           // remaining Merge calls to ignore after a timeout; see mergePause
+	lastBatchDuration time.Duration // duration of the last batch
+	full              chan struct{} // closed when enough callers have come; nil: no batch waits
 }
 
 // Wait returns a function that blocks until the expected callers have arrived or the wait times out. Call that function
 // without holding the mutex.
 func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
-	if have == 0 || have >= g.last+g.others || enough || g.full != nil {
+	if have == 0 || have >= g.lastBatchCallers+g.queuedCallers || enough || g.full != nil {
 		return func() {}
 	}
-	full, limit := make(chan struct{}), g.took/gatherShare
-	if g.full = full; g.others > 0 {
-		limit = g.took / mergeShare
+	full, limit := make(chan struct{}), g.lastBatchDuration/gatherWaitDivisor
+	if g.full = full; g.queuedCallers > 0 {
+		limit = g.lastBatchDuration / mergeWaitDivisor
 	}
-	timer := time.NewTimer(min(limit, maxGather))
+	timer := time.NewTimer(min(limit, maxGatherWait))
 	return func() {
 		defer timer.Stop()
 		select {
@@ -47,7 +47,7 @@ func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
 
 // Came records the number of waiting callers, and whether they fill a batch.
 func (g *Gatherer) Came(have int, enough bool) {
-	if g.full != nil && (have >= g.last+g.others || enough) {
+	if g.full != nil && (have >= g.lastBatchCallers+g.queuedCallers || enough) {
 		close(g.full)
 		g.full = nil
 	}
@@ -55,10 +55,10 @@ func (g *Gatherer) Came(have int, enough bool) {
 
 // Begin records that a batch has started, which ends the wait for more callers.
 func (g *Gatherer) Begin() {
-	if g.full != nil && g.others > 0 {
+	if g.full != nil && g.queuedCallers > 0 {
 		g.pause = mergePause
 	}
-	g.full, g.others = nil, 0
+	g.full, g.queuedCallers = nil, 0
 }
 
 // Merge records how many other callers are queued just before a batch completes. The next batch then waits for both
@@ -68,9 +68,11 @@ func (g *Gatherer) Merge(others int) {
 	if others > 0 && g.pause > 0 {
 		g.pause--
 	} else {
-		g.others = others
+		g.queuedCallers = others
 	}
 }
 
 // Done records a batch's size and duration.
-func (g *Gatherer) Done(callers int, took time.Duration) { g.last, g.took = callers, took }
+func (g *Gatherer) Done(callers int, took time.Duration) {
+	g.lastBatchCallers, g.lastBatchDuration = callers, took
+}

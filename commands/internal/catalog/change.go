@@ -187,8 +187,8 @@ func (d Declarations) announce(changes []Change, results []Changed) {
 	}
 }
 
-// first returns the result of a command's first change.
-func first(results []Changed, err error) (Changed, error) {
+// firstResult returns the result of a command's first change.
+func firstResult(results []Changed, err error) (Changed, error) {
 	if err != nil {
 		return Changed{}, err
 	}
@@ -250,7 +250,7 @@ func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data 
 	if tx, ok := d.db.(stmt.Savepoints); ok {
 		d.db = tx.Tx // appended outside a savepoint, so that eventstore.Store.Transactions can group the changes with this event
 	}
-	r, err := first(d.Change(ctx, actor, request{"op": "note_configuration", "data": rawJSONOrNull(data)}))
+	r, err := firstResult(d.Change(ctx, actor, request{"op": "note_configuration", "data": rawJSONOrNull(data)}))
 	return r.position, err
 }
 

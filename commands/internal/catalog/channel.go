@@ -70,7 +70,7 @@ func channelFields(c *Channel) []any {
 
 // DeclareChannel implements commands.Broker.DeclareChannel.
 func (d Declarations) DeclareChannel(ctx context.Context, actor string, spec ChannelSpec) (c Channel, created bool, err error) {
-	r, err := first(d.Change(ctx, actor, DeclareChannel{spec}))
+	r, err := firstResult(d.Change(ctx, actor, DeclareChannel{spec}))
 	return r.Channel, r.Created, err
 }
 
@@ -175,7 +175,7 @@ func (c DeleteChannel) encode(f *check.Faults) request {
 
 // AlterChannel implements commands.Broker.AlterChannel.
 func (d Declarations) AlterChannel(ctx context.Context, actor, name string, patch policy.Patch) (c Channel, err error) {
-	r, err := first(d.Change(ctx, actor, AlterChannel{Name: name, Patch: patch}))
+	r, err := firstResult(d.Change(ctx, actor, AlterChannel{Name: name, Patch: patch}))
 	return r.Channel, err
 }
 

@@ -73,7 +73,7 @@ func linkFields(l *Link) []any {
 
 // DeclareLink implements commands.Broker.DeclareLink.
 func (d Declarations) DeclareLink(ctx context.Context, actor string, spec LinkSpec) (l Link, created bool, err error) {
-	r, err := first(d.Change(ctx, actor, DeclareLink{Spec: spec}))
+	r, err := firstResult(d.Change(ctx, actor, DeclareLink{Spec: spec}))
 	return r.Link, r.Created, err
 }
 
@@ -113,7 +113,7 @@ func (c DeclareLink) encode(f *check.Faults) request {
 
 // AlterLink implements commands.Broker.AlterLink.
 func (d Declarations) AlterLink(ctx context.Context, actor string, id eventstore.LinkID, patch LinkPatch) (l Link, err error) {
-	r, err := first(d.Change(ctx, actor, AlterLink{id, patch}))
+	r, err := firstResult(d.Change(ctx, actor, AlterLink{id, patch}))
 	return r.Link, err
 }
 

@@ -28,9 +28,9 @@ const RelayEvery = time.Second
 
 // Minimum and maximum polling interval of a relay.
 const (
-	relayEveryMin = 10 * time.Millisecond
-	relayEveryMax = time.Hour
-	maxRelayName  = 200 // in bytes; leaves room for the prefix that the log adds
+	minRelayInterval = 10 * time.Millisecond
+	maxRelayInterval = time.Hour
+	maxRelayName     = 200 // in bytes; leaves room for the prefix that the log adds
 )
 
 // This is not an SQL function, because it needs the session's search path, which Leat's functions override.
@@ -53,7 +53,7 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 	if spec.Table == "" {
 		f.Invalid(-1, "table", "is missing")
 	}
-	if spec.Every < relayEveryMin || spec.Every > relayEveryMax {
+	if spec.Every < minRelayInterval || spec.Every > maxRelayInterval {
 		f.Invalid(-1, "every", "must be 10ms to 1h")
 	}
 	if spec.Schema == "" && f.Err() == nil {
@@ -61,7 +61,7 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 			return false, err
 		}
 	}
-	r, err := first(d.change(ctx, &f, actor, request{
+	r, err := firstResult(d.change(ctx, &f, actor, request{
 		"op": "declare_relay", "name": spec.Name, "schema": spec.Schema, "table": spec.Table, "channel": spec.Channel, "key": spec.Key,
 		"remove": spec.Remove, "every": interval(spec.Every), "latest": spec.Latest,
 	}))

@@ -51,7 +51,7 @@ func (d Declarations) DeclareSchedule(ctx context.Context, actor string, spec Sc
 	if err != nil {
 		return false, err
 	}
-	r, err := first(d.Change(ctx, actor, request{
+	r, err := firstResult(d.Change(ctx, actor, request{
 		"op": "declare_schedule", "name": spec.Name, "channel": spec.Channel, "cron": spec.Cron, "zone": spec.Zone,
 		"routing_key": spec.RoutingKey, "payload": spec.Payload, "content_type": spec.ContentType, "headers": spec.Headers,
 		"priority": spec.Priority, "ttl": interval(spec.TTL), "actor": by, "next_at": next,

@@ -71,7 +71,7 @@ func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpe
 	if spec.Token != nil {
 		changes = append(changes, createToken{User: spec.Name, Secret: *spec.Token})
 	}
-	r, err := first(d.change(ctx, &f, actor, changes...))
+	r, err := firstResult(d.change(ctx, &f, actor, changes...))
 	return r.createdAt, err
 }
 
@@ -176,7 +176,7 @@ func (c createToken) encode(f *check.Faults) request {
 
 // CreateToken makes a token for a user. It returns when the token was made, and when it expires.
 func (d Declarations) CreateToken(ctx context.Context, actor string, spec TokenSpec) (created time.Time, expires *time.Time, err error) {
-	r, err := first(d.Change(ctx, actor, createToken(spec)))
+	r, err := firstResult(d.Change(ctx, actor, createToken(spec)))
 	return r.createdAt, r.expiresAt, err
 }
 

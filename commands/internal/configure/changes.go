@@ -20,20 +20,20 @@ import (
 // planExecutor executes the changes of a plan.
 type planExecutor struct {
 	catalog.Declarations
-	db     stmt.Querier // the transaction in which the embedded Declarations runs
-	actor  string
-	force  bool // delete channels with their messages
-	to     spec.Configuration
-	now    currentCatalog
-	links  map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
-	linked map[string]eventstore.LinkID  // the existing links
-	points map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
+	db            stmt.Querier // the transaction in which the embedded Declarations runs
+	actor         string
+	force         bool // delete channels with their messages
+	to            spec.Configuration
+	current       currentCatalog
+	links         map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
+	existingLinks map[string]eventstore.LinkID  // the existing links
+	points        map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
 }
 
 func (d currentCatalog) newExecutor(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *planExecutor {
 	work := &planExecutor{
-		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, to: to, now: d,
-		links: map[string]spec.LinkSpec{}, linked: map[string]eventstore.LinkID{}, points: map[string]spec.PointSettings{},
+		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, to: to, current: d,
+		links: map[string]spec.LinkSpec{}, existingLinks: map[string]eventstore.LinkID{}, points: map[string]spec.PointSettings{},
 	}
 	for _, s := range slices.Concat(d.Points, to.Points) {
 		work.points[s.Name()] = s
@@ -42,7 +42,7 @@ func (d currentCatalog) newExecutor(tx pgx.Tx, c catalog.Declarations, to spec.C
 		work.links[d.linkName(to, s)] = s
 	}
 	for i, s := range d.Configuration.Links {
-		work.linked[d.linkName(spec.Configuration{}, s)] = d.LinkIDs[i]
+		work.existingLinks[d.linkName(spec.Configuration{}, s)] = d.LinkIDs[i]
 	}
 	return work
 }
@@ -52,14 +52,14 @@ var itemKinds = []struct {
 	kind  string
 	carry func(c *planExecutor, ctx context.Context, action string, change *spec.Change) error
 }{
-	{aChannel, (*planExecutor).channel},
-	{aLink, (*planExecutor).link},
-	{aPoint, (*planExecutor).point},
-	{aRelay, (*planExecutor).relay},
-	{aMirror, (*planExecutor).mirror},
-	{aSchedule, (*planExecutor).schedule},
-	{aUser, (*planExecutor).user},
-	{aVHost, (*planExecutor).vhost},
+	{kindChannel, (*planExecutor).channel},
+	{kindLink, (*planExecutor).link},
+	{kindPoint, (*planExecutor).point},
+	{kindRelay, (*planExecutor).relay},
+	{kindMirror, (*planExecutor).mirror},
+	{kindSchedule, (*planExecutor).schedule},
+	{kindUser, (*planExecutor).user},
+	{kindVHost, (*planExecutor).vhost},
 }
 
 func kindIndex(kind string) int {
@@ -84,7 +84,7 @@ func (s step) rank() int {
 	switch {
 	case slices.ContainsFunc(s.change.Settings, func(c spec.SettingChange) bool { return c.Setting == "role" && string(c.To) == `"admin"` }):
 		return 2 * kind
-	case s.action == spec.ActionDelete && s.change.Kind == aLink:
+	case s.action == spec.ActionDelete && s.change.Kind == kindLink:
 		return -1
 	case s.action == spec.ActionDelete:
 		return 3*len(itemKinds) - kind
@@ -104,7 +104,7 @@ func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) 
 			continue
 		}
 		steps = append(steps, step{change.Action, change})
-		if s := c.to.Channels[change.Name]; change.Action == spec.ActionCreate && change.Kind == aChannel && s.Policy.DeadLetterTo != nil {
+		if s := c.to.Channels[change.Name]; change.Action == spec.ActionCreate && change.Kind == kindChannel && s.Policy.DeadLetterTo != nil {
 			steps = append(steps, step{spec.ActionChange, change})
 		}
 	}
@@ -150,8 +150,8 @@ func refusalOf(changes []spec.Change) error {
 	return &refusal
 }
 
-// note records the applied configuration in the log, if anything has changed.
-func (c *planExecutor) note(ctx context.Context, before, after applied, changes []spec.Change) (eventstore.Position, error) {
+// recordApplied records the applied configuration in the log, if anything has changed.
+func (c *planExecutor) recordApplied(ctx context.Context, before, after appliedConfig, changes []spec.Change) (eventstore.Position, error) {
 	same := before.file() == after.file() && slices.Equal(before.Unlisted, after.Unlisted)
 	if same && !slices.ContainsFunc(changes, func(c spec.Change) bool { return c.Action != spec.ActionKeep }) {
 		return 0, nil
@@ -185,7 +185,7 @@ func (c *planExecutor) channel(ctx context.Context, action string, change *spec.
 	if err := c.policyArguments(ctx, name); err != nil {
 		return err
 	}
-	if err := c.applyDestructive(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.now.complete(s).Policy)}); err != nil {
+	if err := c.applyDestructive(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.current.complete(s).Policy)}); err != nil {
 		return err
 	}
 	return c.attributes(ctx, name)
@@ -215,13 +215,13 @@ func (c *planExecutor) link(ctx context.Context, action string, change *spec.Cha
 	s := c.links[name]
 	switch action {
 	case spec.ActionDelete:
-		return c.DeleteLink(ctx, c.actor, c.linked[name])
+		return c.DeleteLink(ctx, c.actor, c.existingLinks[name])
 	case spec.ActionCreate:
 		_, _, err := c.DeclareLink(ctx, c.actor, LinkSpec(s))
 		return err
 	}
 	enabled := s.Enabled == nil || *s.Enabled
-	_, err := c.AlterLink(ctx, c.actor, c.linked[name], catalog.LinkPatch{
+	_, err := c.AlterLink(ctx, c.actor, c.existingLinks[name], catalog.LinkPatch{
 		RewriteKey: s.RewriteKey, KeepKey: s.RewriteKey == nil, Enabled: &enabled,
 	})
 	return err

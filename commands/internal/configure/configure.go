@@ -34,8 +34,8 @@ type Request struct {
 	Force  bool                // proceed even if messages are lost
 }
 
-// errPlanned rolls back the transaction of a dry run.
-var errPlanned = errors.New("only planned")
+// errDryRun rolls back the transaction of a dry run.
+var errDryRun = errors.New("only planned")
 
 // Run plans or applies a configuration. Planning executes all changes and rolls them back, to find out which would
 // fail.
@@ -46,7 +46,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			return err
 		}
 		now := currentCatalog{stored}
-		before, err := now.last()
+		before, err := now.lastApplied()
 		if err != nil {
 			return err
 		}
@@ -82,22 +82,22 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			if digest != before.file() {
 				instead = &stored
 			}
-			return errPlanned
+			return errDryRun
 		}
 		work := now.newExecutor(tx, d, wanted, how)
 		if err := work.applyChanges(ctx, plan.Changes); err != nil {
 			return err
 		}
 		if !how.Apply {
-			return errPlanned
+			return errDryRun
 		}
 		if err := refusalOf(plan.Changes); err != nil {
 			return err
 		}
-		plan.Position, err = work.note(ctx, before, before.next(to, digest, plan.Changes), plan.Changes)
+		plan.Position, err = work.recordApplied(ctx, before, before.next(to, digest, plan.Changes), plan.Changes)
 		return err
 	})
-	if errors.Is(err, errPlanned) {
+	if errors.Is(err, errDryRun) {
 		err = nil
 	}
 	return plan, instead, err
@@ -108,7 +108,7 @@ select leat_core.pseudonym($1)`
 
 // restoreDigest restores a file's digest in the list of applied files if an erasure replaced it with a pseudonym, so that
 // the file is not applied twice.
-func (a applied) restoreDigest(ctx context.Context, tx pgx.Tx, digest string) error {
+func (a appliedConfig) restoreDigest(ctx context.Context, tx pgx.Tx, digest string) error {
 	var alias string
 	if err := tx.QueryRow(ctx, pseudonymSQL, digest).Scan(&alias); err != nil {
 		return err
@@ -123,7 +123,7 @@ func (a applied) restoreDigest(ctx context.Context, tx pgx.Tx, digest string) er
 // returns nil if none was applied.
 func Drift(c spec.Catalog) (*spec.Applied, error) {
 	now := currentCatalog{c}
-	last, err := now.last()
+	last, err := now.lastApplied()
 	if err != nil || c.Applied == nil {
 		return nil, err
 	}

@@ -41,11 +41,11 @@ func digestOf(c spec.Configuration) string {
 	if err != nil {
 		panic(err) // cannot happen: the configuration has been parsed
 	}
-	return fmt.Sprintf("%x", sha256.Sum256(ordered("", text)))
+	return fmt.Sprintf("%x", sha256.Sum256(inDigestOrder("", text)))
 }
 
-// ordered rewrites valid, compact JSON in the order of digestOrder.
-func ordered(path string, value json.RawMessage) []byte {
+// inDigestOrder rewrites valid, compact JSON in the order of digestOrder.
+func inDigestOrder(path string, value json.RawMessage) []byte {
 	var (
 		items   []json.RawMessage
 		members map[string]json.RawMessage
@@ -56,7 +56,7 @@ func ordered(path string, value json.RawMessage) []byte {
 		return value
 	case value[0] == '[' && json.Unmarshal(value, &items) == nil:
 		for _, item := range items {
-			parts = append(parts, ordered(path+"/*", item))
+			parts = append(parts, inDigestOrder(path+"/*", item))
 		}
 	case value[0] == '{' && json.Unmarshal(value, &members) == nil:
 		for _, name := range append(strings.Fields(digestOrder[path]), slices.Sorted(maps.Keys(members))...) {
@@ -66,7 +66,7 @@ func ordered(path string, value json.RawMessage) []byte {
 			}
 			if member, ok := members[name]; ok {
 				quoted, _ := json.Marshal(name) // a string always has a JSON form
-				parts = append(parts, fmt.Appendf(quoted, ":%s", ordered(below, member)))
+				parts = append(parts, fmt.Appendf(quoted, ":%s", inDigestOrder(below, member)))
 				delete(members, name)
 			}
 		}

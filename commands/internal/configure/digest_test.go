@@ -28,7 +28,7 @@ func TestDigestIsThatOfReleases(t *testing.T) {
 
 func TestDigestIgnoresFieldOrder(t *testing.T) {
 	t.Parallel()
-	one := ordered("", []byte(`{"links":[],"channels":{"q":{"new":{"b":1,"a":2},"policy":{"audited":true,"lease":"1s"}}}}`))
-	other := ordered("", []byte(`{"channels":{"q":{"policy":{"lease":"1s","audited":true},"new":{"a":2,"b":1}}},"links":[]}`))
+	one := inDigestOrder("", []byte(`{"links":[],"channels":{"q":{"new":{"b":1,"a":2},"policy":{"audited":true,"lease":"1s"}}}}`))
+	other := inDigestOrder("", []byte(`{"channels":{"q":{"policy":{"lease":"1s","audited":true},"new":{"a":2,"b":1}}},"links":[]}`))
 	require.Equal(t, string(one), string(other))
 }

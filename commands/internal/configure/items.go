@@ -19,14 +19,14 @@ type item struct {
 
 // Kinds of objects that a configuration declares.
 const (
-	aChannel  = "channel"
-	aLink     = "link"
-	aPoint    = "point"
-	aRelay    = "relay"
-	aMirror   = "mirror"
-	aSchedule = "schedule"
-	aUser     = "user"
-	aVHost    = "vhost"
+	kindChannel  = "channel"
+	kindLink     = "link"
+	kindPoint    = "point"
+	kindRelay    = "relay"
+	kindMirror   = "mirror"
+	kindSchedule = "schedule"
+	kindUser     = "user"
+	kindVHost    = "vhost"
 )
 
 // pausedSetting is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
@@ -73,10 +73,10 @@ func (d currentCatalog) items(c spec.Configuration) map[item]spec.Settings {
 			}
 			known[s] = spec.SettingsOf(whole)
 		}
-		items[item{aChannel, name}] = known[s]
+		items[item{kindChannel, name}] = known[s]
 	}
 	for _, s := range c.Links {
-		items[item{aLink, d.linkName(c, s)}] = s.Settings()
+		items[item{kindLink, d.linkName(c, s)}] = s.Settings()
 	}
 	partitions := map[string]int{}
 	for _, s := range d.Points {
@@ -84,30 +84,30 @@ func (d currentCatalog) items(c spec.Configuration) map[item]spec.Settings {
 	}
 	for _, s := range c.Points {
 		s.Partitions = cmp.Or(s.Partitions, partitions[s.Name()])
-		items[item{aPoint, s.Name()}] = s.Settings()
+		items[item{kindPoint, s.Name()}] = s.Settings()
 	}
 	for name, s := range c.Relays {
 		s.Table, s.Topic, s.From = relayTable(s), "", ""
 		s.Every = cmp.Or(s.Every, spec.Duration(catalog.RelayEvery))
 		s.Schema = cmp.Or(s.Schema, d.Relays[name].Schema)
-		items[item{aRelay, name}] = spec.SettingsOf(s)
+		items[item{kindRelay, name}] = spec.SettingsOf(s)
 	}
 	for name, s := range c.Mirrors {
 		s.From = ""
-		items[item{aMirror, name}] = spec.SettingsOf(s)
+		items[item{kindMirror, name}] = spec.SettingsOf(s)
 	}
 	for name, s := range c.Schedules {
-		items[item{aSchedule, name}] = s.Settings()
+		items[item{kindSchedule, name}] = s.Settings()
 	}
 	for name, user := range c.Users {
 		user.Role = cmp.Or(user.Role, catalog.RoleApplication)
 		user.Permissions = slices.Clone(user.Permissions)
 		slices.SortFunc(user.Permissions, func(a, b spec.Permission) int { return cmp.Compare(a.Channels, b.Channels) })
 		user.Claims = slices.Sorted(slices.Values(user.Claims))
-		items[item{aUser, name}] = spec.SettingsOf(user)
+		items[item{kindUser, name}] = spec.SettingsOf(user)
 	}
 	for name, s := range c.VHosts {
-		items[item{aVHost, name}] = s.Settings()
+		items[item{kindVHost, name}] = s.Settings()
 	}
 	return items
 }

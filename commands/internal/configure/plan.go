@@ -9,8 +9,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// applied is the data of a config.applied event.
-type applied struct {
+// appliedConfig is the data of a config.applied event.
+type appliedConfig struct {
 	// Configuration is the configuration in effect. Sections that the file omitted keep their previous content.
 	Configuration spec.Configuration `json:"configuration"`
 	// Unlisted holds the objects that earlier configurations declared but this one omits.
@@ -22,8 +22,8 @@ type applied struct {
 // maxAppliedFiles is how many applied files are remembered, so that a broker does not reapply one at startup.
 const maxAppliedFiles = 100
 
-// last returns the most recently applied configuration.
-func (d currentCatalog) last() (a applied, err error) {
+// lastApplied returns the most recently applied configuration.
+func (d currentCatalog) lastApplied() (a appliedConfig, err error) {
 	if d.Applied != nil {
 		err = json.Unmarshal(d.AppliedData, &a)
 	}
@@ -31,7 +31,7 @@ func (d currentCatalog) last() (a applied, err error) {
 }
 
 // file returns the digest of the file in effect, or "" if none has been applied.
-func (a applied) file() string {
+func (a appliedConfig) file() string {
 	if len(a.Files) == 0 {
 		return ""
 	}
@@ -39,8 +39,8 @@ func (a applied) file() string {
 }
 
 // next returns the record to store once a plan's changes have been applied.
-func (a applied) next(c spec.Configuration, file string, changes []spec.Change) applied {
-	next := applied{Configuration: c}
+func (a appliedConfig) next(c spec.Configuration, file string, changes []spec.Change) appliedConfig {
+	next := appliedConfig{Configuration: c}
 	for _, it := range a.Unlisted {
 		if !hasSection(c, it.Kind) {
 			next.Unlisted = append(next.Unlisted, it)
@@ -82,7 +82,7 @@ func (a applied) next(c spec.Configuration, file string, changes []spec.Change) 
 
 // plan diffs the current catalog against a configuration. before is the last applied configuration. With prune, objects
 // that are no longer listed are deleted. governed is the configuration with its RabbitMQ policies applied.
-func (d currentCatalog) plan(before applied, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
+func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
 	changes, governed = []spec.Change{}, d.withPolicies(before, c, prune)
 	live, wanted := d.items(d.Configuration), d.items(governed)
 	blanks := map[spec.ChannelSpec]spec.Settings{}
@@ -91,10 +91,10 @@ func (d currentCatalog) plan(before applied, c spec.Configuration, prune bool) (
 		from, exists := live[it]
 		if !exists {
 			change.Action, from = spec.ActionCreate, spec.Settings{}
-			if it.Kind == aPoint {
+			if it.Kind == kindPoint {
 				from = spec.PointSettings{}.Settings()
 			}
-			if it.Kind == aChannel {
+			if it.Kind == kindChannel {
 				s := spec.ChannelSpec{Kind: c.Channels[it.Name].Kind, Mode: c.Channels[it.Name].Mode}
 				if blanks[s] == nil {
 					blanks[s] = d.newChannelBaseline(s)
@@ -114,7 +114,7 @@ func (d currentCatalog) plan(before applied, c spec.Configuration, prune bool) (
 	}
 	for it := range before.owned(d) {
 		_, listed := wanted[it]
-		if it.Kind == aChannel {
+		if it.Kind == kindChannel {
 			_, listed = c.Channels[it.Name]
 		}
 		if listed || live[it] == nil || !hasSection(c, it.Kind) {
@@ -134,25 +134,25 @@ func (d currentCatalog) plan(before applied, c spec.Configuration, prune bool) (
 
 // unmanagedLinks returns the links between the channels of c that neither a configuration nor Leat itself declared, and
 // that therefore route messages in ways that c does not show. governed is c with its RabbitMQ policies applied.
-func (d currentCatalog) unmanagedLinks(before applied, c, governed spec.Configuration) (names []string) {
+func (d currentCatalog) unmanagedLinks(before appliedConfig, c, governed spec.Configuration) (names []string) {
 	managed := map[item]bool{}
 	for _, it := range before.Unlisted {
 		managed[it] = true
 	}
 	for _, declaring := range []spec.Configuration{before.Configuration, governed} {
 		for _, s := range declaring.Links {
-			managed[item{aLink, d.linkName(declaring, s)}] = true
+			managed[item{kindLink, d.linkName(declaring, s)}] = true
 		}
 	}
 	for name := range c.Channels {
 		if link, ok := d.alternateLink(name); ok {
-			managed[item{aLink, link.Name()}] = true
+			managed[item{kindLink, link.Name()}] = true
 		}
 	}
 	for _, s := range d.Configuration.Links {
 		_, from := c.Channels[s.Source]
 		_, to := c.Channels[s.Target]
-		if name := d.linkName(d.Configuration, s); from && to && !managed[item{aLink, name}] {
+		if name := d.linkName(d.Configuration, s); from && to && !managed[item{kindLink, name}] {
 			names = append(names, name)
 		}
 	}
@@ -171,7 +171,7 @@ func (d currentCatalog) newChannelBaseline(s spec.ChannelSpec) spec.Settings {
 }
 
 // owned returns the objects that are managed by a configuration.
-func (a applied) owned(d currentCatalog) map[item]bool {
+func (a appliedConfig) owned(d currentCatalog) map[item]bool {
 	owned := map[item]bool{}
 	for it := range d.items(a.Configuration) {
 		owned[it] = true
@@ -185,6 +185,6 @@ func (a applied) owned(d currentCatalog) map[item]bool {
 // hasSection reports whether a configuration has a section, even an empty one, for a kind of object such as channels or
 // users.
 func hasSection(c spec.Configuration, kind string) bool {
-	return kind == aChannel && c.Channels != nil || kind == aLink && c.Links != nil || kind == aVHost && c.VHosts != nil || kind == aPoint && c.Points != nil ||
-		kind == aRelay && c.Relays != nil || kind == aMirror && c.Mirrors != nil || kind == aSchedule && c.Schedules != nil || kind == aUser && c.Users != nil
+	return kind == kindChannel && c.Channels != nil || kind == kindLink && c.Links != nil || kind == kindVHost && c.VHosts != nil || kind == kindPoint && c.Points != nil ||
+		kind == kindRelay && c.Relays != nil || kind == kindMirror && c.Mirrors != nil || kind == kindSchedule && c.Schedules != nil || kind == kindUser && c.Users != nil
 }

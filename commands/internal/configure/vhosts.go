@@ -17,13 +17,13 @@ import (
 // policyResolver computes the effects of RabbitMQ policies on channels.
 type policyResolver struct {
 	currentCatalog
-	holders   rabbitmq.Holders
-	now, next map[string]rabbitmq.VHost
+	holders                   rabbitmq.Holders
+	currentVHosts, nextVHosts map[string]rabbitmq.VHost
 }
 
 func (d currentCatalog) newPolicyResolver() policyResolver {
-	g := policyResolver{currentCatalog: d, holders: rabbitmq.Holders{}, now: compile(d.VHosts)}
-	g.next = maps.Clone(g.now)
+	g := policyResolver{currentCatalog: d, holders: rabbitmq.Holders{}, currentVHosts: compile(d.VHosts)}
+	g.nextVHosts = maps.Clone(g.currentVHosts)
 	g.holders.Add(d.Channels)
 	g.holders.Reserve(maps.Keys(d.VHosts))
 	return g
@@ -41,14 +41,14 @@ func vhostOf(s spec.ChannelSpec) string { return cmp.Or(s.AMQP, &spec.AMQPSpec{}
 
 // withPolicies returns the configuration with its RabbitMQ policies applied. It includes unlisted channels that the
 // policies change, and the links to alternate exchanges.
-func (d currentCatalog) withPolicies(before applied, c spec.Configuration, prune bool) spec.Configuration {
+func (d currentCatalog) withPolicies(before appliedConfig, c spec.Configuration, prune bool) spec.Configuration {
 	g := d.newPolicyResolver()
-	maps.Copy(g.next, compile(c.VHosts))
+	maps.Copy(g.nextVHosts, compile(c.VHosts))
 	if prune {
 		for it := range before.owned(d) {
-			if _, listed := c.VHosts[it.Name]; it.Kind == aVHost && c.VHosts != nil && !listed {
-				delete(g.next, it.Name)
-			} else if _, listed := c.Channels[it.Name]; it.Kind == aChannel && c.Channels != nil && !listed {
+			if _, listed := c.VHosts[it.Name]; it.Kind == kindVHost && c.VHosts != nil && !listed {
+				delete(g.nextVHosts, it.Name)
+			} else if _, listed := c.Channels[it.Name]; it.Kind == kindChannel && c.Channels != nil && !listed {
 				delete(g.holders, it.Name)
 			}
 		}
@@ -57,14 +57,14 @@ func (d currentCatalog) withPolicies(before applied, c spec.Configuration, prune
 	g.holders.Reserve(maps.Keys(c.VHosts))
 	channels := make(map[string]spec.ChannelSpec, len(c.Channels))
 	for name, s := range c.Channels {
-		channels[name] = g.listed(name, s)
+		channels[name] = g.channelWithPolicy(name, s)
 	}
 	for name, s := range d.Channels {
 		vhost := vhostOf(s)
 		if _, listed := channels[name]; listed || vhost == "" || c.VHosts == nil || !g.holders[name].Live {
 			continue
 		}
-		if moved := g.move(name, s, g.now[vhost], g.next[vhost]); moved != s {
+		if moved := g.move(name, s, g.currentVHosts[vhost], g.nextVHosts[vhost]); moved != s {
 			channels[name] = moved
 		}
 	}
@@ -102,17 +102,17 @@ func (d currentCatalog) alternateLink(name string) (link spec.LinkSpec, ok bool)
 	return spec.LinkSpec{Source: name, Target: s.AMQP.Fallback, Match: spec.Match{Type: catalog.MatchUnmatched}}, true
 }
 
-// listed returns a channel from the file with its RabbitMQ policy applied, which overrides the file's settings.
-func (g policyResolver) listed(name string, s spec.ChannelSpec) spec.ChannelSpec {
+// channelWithPolicy returns a channel from the file with its RabbitMQ policy applied, which overrides the file's settings.
+func (g policyResolver) channelWithPolicy(name string, s spec.ChannelSpec) spec.ChannelSpec {
 	live, exists := g.Channels[name]
 	vhost := cmp.Or(vhostOf(s), vhostOf(live))
 	if vhost == "" {
 		return s
 	}
 	if exists && vhostOf(live) == vhost { // an existing channel keeps its AMQP attributes
-		s.AMQP = g.move(name, live, g.now[vhost], rabbitmq.VHost{}).AMQP
+		s.AMQP = g.move(name, live, g.currentVHosts[vhost], rabbitmq.VHost{}).AMQP
 	}
-	s = g.move(name, s, rabbitmq.VHost{}, g.next[vhost])
+	s = g.move(name, s, rabbitmq.VHost{}, g.nextVHosts[vhost])
 	if cmp.Or(s.Kind, catalog.Queue) == catalog.Queue && s.Policy.DeadLetterTo == nil && g.holders[s.AMQP.Fallback].Live {
 		s.Policy.DeadLetterTo = &s.AMQP.Fallback
 	}
@@ -161,7 +161,7 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 		if vhost := vhostOf(s); c.Exclusive[name] {
 			delete(all.Channels, name)
 		} else if len(all.VHosts[vhost].Policies) > 0 {
-			bare := g.move(name, s, g.now[vhost], rabbitmq.VHost{})
+			bare := g.move(name, s, g.currentVHosts[vhost], rabbitmq.VHost{})
 			bare.Policy = bare.Policy.Without(g.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy)
 			if all.Channels[name] = bare; bare.AMQP.Fallback != s.AMQP.Fallback {
 				implied[name] = s.AMQP.Fallback
@@ -193,7 +193,7 @@ func (c *planExecutor) vhost(ctx context.Context, action string, change *spec.Ch
 // attributes updates an existing channel's virtual host, or its dead-letter or alternate exchange.
 func (c *planExecutor) attributes(ctx context.Context, name string) error {
 	s := c.to.Channels[name]
-	live, exists := c.now.Channels[name]
+	live, exists := c.current.Channels[name]
 	if !exists || vhostOf(s) == "" || vhostOf(s) == vhostOf(live) && s.AMQP.Fallback == live.AMQP.Fallback {
 		return nil
 	}
@@ -203,7 +203,7 @@ func (c *planExecutor) attributes(ctx context.Context, name string) error {
 // policyArguments updates the AMQP arguments that a channel gets from policies. It runs before the settings change,
 // because the arguments determine which messages a new limit drops.
 func (c *planExecutor) policyArguments(ctx context.Context, name string) error {
-	s, live := c.to.Channels[name], c.now.Channels[name]
+	s, live := c.to.Channels[name], c.current.Channels[name]
 	if vhostOf(s) == "" || vhostOf(s) != vhostOf(live) ||
 		maps.Equal(spec.SettingsOf(s.AMQP.PolicyArguments), spec.SettingsOf(live.AMQP.PolicyArguments)) {
 		return nil
@@ -239,7 +239,7 @@ func Amend(ctx context.Context, d catalog.Declarations, how Request, edit func(s
 			return err
 		}
 		now := currentCatalog{stored}
-		changes, wanted := now.plan(applied{}, to, false)
+		changes, wanted := now.plan(appliedConfig{}, to, false)
 		if err := now.newExecutor(tx, d, wanted, how).applyChanges(ctx, changes); err != nil {
 			return err
 		}

@@ -41,9 +41,9 @@ func (dl *Deliverer) afterAck(ctx context.Context, done *ackJob, began time.Time
 	if err != nil {
 		return SettleResult{}, err
 	}
-	result, err := dl.settled(ctx, s, done.statuses, done.position, outcomeAcked)
+	result, err := dl.settleResult(ctx, s, done.statuses, done.position, outcomeAcked)
 	dl.env.Metrics.Acked.Add(float64(result.Settled))
-	if err == nil && result.Settled > 0 && (s.channel.FIFO && done.freed || s.channel.KeysBounded) {
+	if err == nil && result.Settled > 0 && (s.channel.FIFO && done.unblockedKeys || s.channel.KeysBounded) {
 		dl.env.Notifier.Committed(s.channel.ID) // the ack makes the next message of each key ready
 	}
 	return result, err
@@ -66,10 +66,10 @@ func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 // ackJob is one ack request in a batch, with its results.
 type ackJob struct {
 	settlement
-	statuses  []status
-	position  eventstore.Position
-	freed     bool // the batch's acks unblocked more messages of some FIFO key
-	committed bool // the acks have committed in the same transaction as their poll
+	statuses      []status
+	position      eventstore.Position
+	unblockedKeys bool // the batch's acks unblocked more messages of some FIFO key
+	committed     bool // the acks have committed in the same transaction as their poll
 }
 
 func (a *ackJob) Size() (items, weight int) { return len(a.receipts), 0 }
@@ -94,7 +94,7 @@ func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
 			return fmt.Errorf("ack %d receipts: got %d statuses", len(order), len(statuses))
 		}
 		for _, job := range jobs {
-			job.statuses, job.freed, job.position = make([]status, len(job.receipts)), freed, eventstore.Position(position)
+			job.statuses, job.unblockedKeys, job.position = make([]status, len(job.receipts)), freed, eventstore.Position(position)
 		}
 		for i, s := range statuses {
 			jobs[order[i].settlement].statuses[order[i].receipt] = status(s)
@@ -169,12 +169,12 @@ func (dl *Deliverer) AckIn(ctx context.Context, tx pgx.Tx, req SettleRequest) (r
 	if err != nil {
 		return result, nil, err
 	}
-	s.repeated = 0 // AlreadySettled must count only earlier transactions, not duplicates within this request
+	s.duplicates = 0 // AlreadySettled must count only earlier transactions, not duplicates within this request
 	job := &ackJob{settlement: s}
 	if err := stmt.Run(ctx, tx, ackAll([]*ackJob{job}, true)); err != nil {
 		return result, nil, err
 	}
-	result, err = dl.settled(ctx, s, job.statuses, job.position, outcomeAcked)
+	result, err = dl.settleResult(ctx, s, job.statuses, job.position, outcomeAcked)
 	if err == nil && len(result.Failed) > 0 { // the cached queue ID may be stale, so look it up again
 		dl.env.Channels.Forget(req.Queue)
 		if now, err := dl.env.Channels.FindQueue(ctx, dl.env.DB, req.Queue); err != nil {

@@ -9,9 +9,9 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// carryWait is how long acks that were sent with a poll wait to share its transaction. The queue's dispatcher may be
+// piggybackAckWait is how long acks that were sent with a poll wait to share its transaction. The queue's dispatcher may be
 // busy with a slow query.
-const carryWait = 100 * time.Millisecond
+const piggybackAckWait = 100 * time.Millisecond
 
 // PollResult is the result of a poll that carries acks.
 type PollResult struct {
@@ -53,7 +53,7 @@ func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollReque
 	}
 	acked, err := dl.finishAck(ctx, s, tried, began)
 	if err != nil {
-		dl.giveBack(s.channel, req.Consumer, receiptsOf(tried.deliveries))
+		dl.releaseWithRetry(s.channel, req.Consumer, receiptsOf(tried.deliveries))
 		return PollResult{}, err
 	}
 	result := PollResult{Deliveries: tried.deliveries, Acked: &acked}
@@ -87,7 +87,7 @@ func (dl *Deliverer) tryAckWithPoll(ctx context.Context, s settlement, req PollR
 	}
 	_, hasDeadline := ctx.Deadline()
 	d := dl.join(s.channel, w, !hasDeadline)
-	failFast := time.NewTimer(carryWait)
+	failFast := time.NewTimer(piggybackAckWait)
 	defer failFast.Stop()
 	for {
 		select {
@@ -171,15 +171,15 @@ func (d *dispatcher) pendingAcks(group []*waiter) (acks []*ackJob) {
 	return acks
 }
 
-// dismissCarriers completes the waiting polls that came with acks, so that a slow queue scan does not delay those acks.
+// completePollsWithAcks completes the waiting polls that came with acks, so that a slow queue scan does not delay those acks.
 // It returns the other polls.
-func (d *dispatcher) dismissCarriers(line []*waiter) []*waiter {
+func (d *dispatcher) completePollsWithAcks(line []*waiter) []*waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	return slices.DeleteFunc(line, func(w *waiter) bool {
-		if !w.left && w.hasPendingAcks() {
+		if !w.removed && w.hasPendingAcks() {
 			d.respond(w, nil)
 		}
-		return w.left
+		return w.removed
 	})
 }

@@ -23,7 +23,7 @@ type blockedAcks struct {
 // ackBlocked runs an ack that was blocked by a lock, waiting up to core.BatchTimeout. Each queue gets its own transaction,
 // and they take turns on a few connections, so that blocked queues cannot exhaust the pool.
 func (dl *Deliverer) ackBlocked(ctx context.Context, job *ackJob) error {
-	held, leave := dl.joinHeld(job.channel.ID)
+	held, leave := dl.joinBlockedAcks(job.channel.ID)
 	defer leave()
 	for deadline := time.Now().Add(core.BatchTimeout); ; {
 		if err := held.Submit(ctx, job); !isBusy(err) || time.Now().After(deadline) {
@@ -32,7 +32,7 @@ func (dl *Deliverer) ackBlocked(ctx context.Context, job *ackJob) error {
 	}
 }
 
-func (dl *Deliverer) joinHeld(queue eventstore.ChannelID) (held *blockedAcks, leave func()) {
+func (dl *Deliverer) joinBlockedAcks(queue eventstore.ChannelID) (held *blockedAcks, leave func()) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	if held = dl.blockedAcks[queue]; held == nil {
@@ -41,7 +41,7 @@ func (dl *Deliverer) joinHeld(queue eventstore.ChannelID) (held *blockedAcks, le
 			MinItems:  batch.MinItems,
 			MaxItems:  batch.MaxItems,
 			MaxWeight: batch.MaxBytes,
-			Run:       dl.commitHeld,
+			Run:       dl.commitBlockedAcks,
 			Separable: batch.Separable,
 			Start:     dl.env.Workers.Run,
 		}}
@@ -57,7 +57,7 @@ func (dl *Deliverer) joinHeld(queue eventstore.ChannelID) (held *blockedAcks, le
 	}
 }
 
-func (dl *Deliverer) commitHeld(jobs []*ackJob) error {
+func (dl *Deliverer) commitBlockedAcks(jobs []*ackJob) error {
 	dl.blockedAckSlots <- struct{}{}
 	defer func() { <-dl.blockedAckSlots }()
 	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, stmt.NoRow(briefLocksSQL, blockedAckTimeout), ackAll(jobs, true))

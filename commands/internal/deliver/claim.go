@@ -21,16 +21,16 @@ import (
 // claimJob is a claim: one query that leases messages to several waiting polls, in order. The polls either all filter
 // by the same routing keys, or all accept any message.
 type claimJob struct {
-	channel  core.Channel
-	waiters  []*waiter
-	from     *scanBounds          // where the scan begins; nil: a full scan
-	quantum  int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
-	expected int                  // how many messages the claim will probably find
-	settled  *eventstore.Position // if not nil, receives the position up to which the log was final before the query
-	commit   *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
+	channel          core.Channel
+	waiters          []*waiter
+	from             *scanBounds          // where the scan begins; nil: a full scan
+	quantum          int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
+	expectedMessages int                  // how many messages the claim will probably find
+	settled          *eventstore.Position // if not nil, receives the position up to which the log was final before the query
+	commit           *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
 }
 
-func (c *claimJob) full() bool { return c.from == nil }
+func (c *claimJob) isFullScan() bool { return c.from == nil }
 
 const claimSQL = `-- commands.claim
 select c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt, c.published_at,
@@ -119,8 +119,8 @@ func (c *claimJob) nameSources(ctx context.Context, dl *Deliverer) (err error) {
 // noHeaders are the headers of a message that has none.
 var noHeaders = json.RawMessage(`{}`)
 
-// claimed is a row of claimSQL: one message.
-type claimed struct {
+// claimedRow is a row of claimSQL: one message.
+type claimedRow struct {
 	request, source               int32
 	delivery, id, origin          int64
 	leaseUntil, publishedAt, read time.Time // the field read is the database's clock when the row was read
@@ -131,14 +131,14 @@ type claimed struct {
 	headers                       []byte // nil: there are none, or they are loaded later along with a large payload
 	payload                       []byte // nil for a large payload, which is loaded by a separate query
 	causes                        []byte
-	restored                      int64 // a database restore may have lost the delivery records of messages up to this ID
+	restoredUpTo                  int64 // a database restore may have lost the delivery records of messages up to this ID
 }
 
 func (c *claimJob) scan(rows pgx.Rows) error {
-	var row claimed
+	var row claimedRow
 	targets := []any{
 		&row.request, &row.delivery, &row.leaseUntil, &row.id, &row.origin, &row.key, &row.priority, &row.attempt, &row.publishedAt,
-		&row.contentType, &row.headers, &row.payload, &row.source, &row.causes, &row.read, &row.restored,
+		&row.contentType, &row.headers, &row.payload, &row.source, &row.causes, &row.read, &row.restoredUpTo,
 	}
 	_, err := pgx.ForEachRow(rows, targets, func() error {
 		if row.request < 1 || int(row.request) > len(c.waiters) {
@@ -146,7 +146,7 @@ func (c *claimJob) scan(rows pgx.Rows) error {
 		}
 		w := c.waiters[row.request-1]
 		if w.deliveries == nil {
-			w.deliveries = make([]Delivery, 0, min(w.want, c.expected+1))
+			w.deliveries = make([]Delivery, 0, min(w.want, c.expectedMessages+1))
 			w.leaseEnd = time.Now().Add(row.leaseUntil.Sub(row.read))
 		}
 		d, err := row.convert(c.channel)
@@ -156,7 +156,7 @@ func (c *claimJob) scan(rows pgx.Rows) error {
 	return err
 }
 
-func (c *claimed) convert(ch core.Channel) (d Delivery, err error) {
+func (c *claimedRow) convert(ch core.Channel) (d Delivery, err error) {
 	d = Delivery{
 		Receipt:         eventstore.Receipt{Delivery: eventstore.Position(c.delivery), Message: eventstore.MessageID(c.id)},
 		MessageID:       eventstore.MessageID(c.id),
@@ -169,7 +169,7 @@ func (c *claimed) convert(ch core.Channel) (d Delivery, err error) {
 		Headers:         noHeaders,
 		Priority:        int(c.priority),
 		Attempt:         int(c.attempt),
-		Redelivered:     c.attempt > 1 || c.id <= c.restored,
+		Redelivered:     c.attempt > 1 || c.id <= c.restoredUpTo,
 		PublishedAt:     c.publishedAt,
 		LeaseUntil:      c.leaseUntil,
 	}
@@ -191,7 +191,7 @@ func (c *claimed) convert(ch core.Channel) (d Delivery, err error) {
 }
 
 // claimBytes limits the total size of the large payloads that a claim loads. Each waiter's first message is always
-// loaded. Small payloads add at most claimMessages times 8 KiB.
+// loaded. Small payloads add at most maxClaimMessages times 8 KiB.
 const claimBytes = 16 << 20
 
 // contentsSQL loads the headers and payloads that leat_core.claim omitted for large messages. $1 holds the IDs of the
@@ -276,10 +276,10 @@ func (b *scanBounds) array() []int64 {
 	return b[:]
 }
 
-// last returns a message ID that scans have reached at some priority and all higher ones: the nonzero scan start of the
+// reachedID returns a message ID that scans have reached at some priority and all higher ones: the nonzero scan start of the
 // lowest priority, or 0 if there is none. An empty scan is no proof of such progress, because the queue may have been
 // paused.
-func (b *scanBounds) last() int64 {
+func (b *scanBounds) reachedID() int64 {
 	for _, id := range slices.Backward(b[:]) {
 		if id != 0 {
 			return id

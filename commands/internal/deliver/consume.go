@@ -48,7 +48,7 @@ type Consumer struct {
 	maxDeliveries int           // the queue's maxDeliveries when the consumer started
 	leave         func()
 	connection    eventstore.Connection // fixed when the consumer starts
-	changed       chan struct{}         // signals that the free space in the prefetch window has changed
+	windowChanged chan struct{}         // signals that the free space in the prefetch window has changed
 	endErr        atomic.Pointer[error] // why the consumer has to end
 	timeout       atomic.Int64          // the queue's processing timeout, as a time.Duration; watchUses updates it
 	queueLease    atomic.Int64          // the queue's current lease, as a time.Duration; watchUses updates it
@@ -66,16 +66,16 @@ type Consumer struct {
 	onRevoke   func(Revocation)
 	onSilence  func()
 
-	mu            sync.Mutex
-	outstanding   outstanding
-	closed        bool
-	revoked       []Revocation // revocations not yet passed to onRevoke
-	coolDownUntil time.Time    // after its messages were revoked, the consumer gets none until this time
-	relieving     bool         // an operator is still releasing this consumer's messages, so deliveries stay paused
-	silence       silence
-	held          longHold
-	waiting       bool          // Next is running
-	flushNow      chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
+	mu                sync.Mutex
+	outstanding       outstanding
+	closed            bool
+	revoked           []Revocation // revocations not yet passed to onRevoke
+	coolDownUntil     time.Time    // after its messages were revoked, the consumer gets none until this time
+	operatorReleasing bool         // an operator is still releasing this consumer's messages, so deliveries stay paused
+	liveness          liveness
+	longHold          longHold
+	waiting           bool          // Next is running
+	flushNow          chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
 }
 
 const consumeSQL = `-- commands.consume
@@ -90,7 +90,7 @@ func (dl *Deliverer) Consume(ctx context.Context, req ConsumeRequest) (*Consumer
 	if err != nil {
 		return nil, err
 	}
-	c := &Consumer{deliverer: dl, request: req, leave: leave, changed: make(chan struct{}, 1), outstanding: newOutstanding()}
+	c := &Consumer{deliverer: dl, request: req, leave: leave, windowChanged: make(chan struct{}, 1), outstanding: newOutstanding()}
 	if err := c.begin(ctx); err != nil {
 		leave()
 		return nil, err
@@ -201,15 +201,15 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 		}
 		room, next := c.freeSlots()
 		c.joinWaiters(room)
-		c.tellRevoked()
-		c.tellSilence()
+		c.notifyRevoked()
+		c.notifySilence()
 		var done, failed <-chan struct{}
 		if c.waiter != nil {
 			done, failed = c.waiter.done, c.waiter.newError
 		}
 		select {
 		case <-done:
-			deliveries, err := c.take()
+			deliveries, err := c.takeDeliveries()
 			if err == nil && len(deliveries) == 0 {
 				continue
 			}
@@ -217,7 +217,7 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 			return deliveries, err
 		case <-failed:
 			return nil, c.dispatcher.lastError(c.waiter)
-		case <-c.changed:
+		case <-c.windowChanged:
 		case <-next:
 		case <-timer.C:
 			return nil, nil
@@ -243,7 +243,7 @@ func (c *Consumer) freeSlots() (room int, next <-chan time.Time) {
 	if !end.IsZero() {
 		next = time.After(end.Sub(now))
 	}
-	if away || c.silence != heard || c.paused.Load() || c.request.Single && !c.deliverer.registry.isActive(c) {
+	if away || c.liveness != livenessActive || c.paused.Load() || c.request.Single && !c.deliverer.registry.isActive(c) {
 		return 0, next
 	}
 	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
@@ -263,16 +263,16 @@ func (c *Consumer) joinWaiters(room int) {
 	}
 }
 
-// take returns the waiter's deliveries and marks them as outstanding. If they should go to other consumers, it releases
+// takeDeliveries returns the waiter's deliveries and marks them as outstanding. If they should go to other consumers, it releases
 // them and returns none.
-func (c *Consumer) take() ([]Delivery, error) {
+func (c *Consumer) takeDeliveries() ([]Delivery, error) {
 	w := c.waiter
 	c.waiter = nil
 	if w.err != nil {
 		return nil, w.err
 	}
 	if !c.keep(w) {
-		c.deliverer.giveBack(c.channel, c.request.Consumer, receiptsOf(w.deliveries))
+		c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, receiptsOf(w.deliveries))
 		return nil, nil
 	}
 	return w.deliveries, nil
@@ -282,8 +282,8 @@ func (c *Consumer) keep(w *waiter) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	c.noticeTaken(w.deliveries)
-	if c.expire(now); now.Before(c.coolDownUntil) || c.silence != heard {
+	c.detectExternalRelease(w.deliveries)
+	if c.expire(now); now.Before(c.coolDownUntil) || c.liveness != livenessActive {
 		return false
 	}
 	timeout := c.ProcessingTimeout()
@@ -305,7 +305,7 @@ func (c *Consumer) drop(receipts []eventstore.Receipt) {
 // wakeNext wakes Next to recheck the prefetch window.
 func (c *Consumer) wakeNext() {
 	select {
-	case c.changed <- struct{}{}:
+	case c.windowChanged <- struct{}{}:
 	default:
 	}
 }
@@ -391,14 +391,14 @@ func (c *Consumer) Close() {
 	if c.waiter != nil {
 		receipts = append(receipts, receiptsOf(c.dispatcher.withdraw(c.waiter))...)
 	}
-	c.deliverer.giveBack(c.channel, c.request.Consumer, receipts)
+	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, receipts)
 	c.deliverer.unregister(c)
 }
 
 // Stop ends deliveries to the consumer, which can still settle the outstanding ones. Call it after Next has returned.
 func (c *Consumer) Stop() {
 	if c.waiter != nil {
-		c.deliverer.giveBack(c.channel, c.request.Consumer, receiptsOf(c.dispatcher.withdraw(c.waiter)))
+		c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, receiptsOf(c.dispatcher.withdraw(c.waiter)))
 		c.waiter = nil
 	}
 	c.deliverer.unregister(c)

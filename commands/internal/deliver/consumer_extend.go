@@ -49,7 +49,7 @@ func (c *Consumer) ExtendPrefetched(
 	}
 	e, err := c.deliverer.extendSettlement(ctx, s, span, times)
 	if err == nil {
-		c.extended(e, mine)
+		c.recordExtension(e, mine)
 	}
 	return e.SettleResult, e.until, err
 }
@@ -66,7 +66,7 @@ func (c *Consumer) Hold(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		c.extended(e, c.attempts(part)) // excludes receipts that were settled meanwhile
+		c.recordExtension(e, c.attempts(part)) // excludes receipts that were settled meanwhile
 	}
 	return nil
 }
@@ -84,9 +84,9 @@ func (c *Consumer) attempts(receipts []eventstore.Receipt) map[eventstore.Receip
 	return mine
 }
 
-// extended records the new deadlines after a lease extension, even if the old leases have expired meanwhile. It does so
+// recordExtension records the new deadlines after a lease extension, even if the old leases have expired meanwhile. It does so
 // only for this consumer's own receipts, which are the keys of the given map.
-func (c *Consumer) extended(e extension, mine map[eventstore.Receipt]int) {
+func (c *Consumer) recordExtension(e extension, mine map[eventstore.Receipt]int) {
 	defer c.wakeNext() // Next must reset its lease expiry timer
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,7 +100,7 @@ func (c *Consumer) extended(e extension, mine map[eventstore.Receipt]int) {
 	}
 	for end, receipts := range e.leases {
 		receipts = slices.DeleteFunc(receipts, func(r eventstore.Receipt) bool {
-			h, known := c.outstanding.of[r.Message]
+			h, known := c.outstanding.byMessage[r.Message]
 			return mine[r] == 0 || known && h.delivery != r.Delivery
 		})
 		c.outstanding.add(receipts, end, func(i int) int { return mine[receipts[i]] })

@@ -18,25 +18,25 @@ import (
 
 // consumerRegistry is the registry of this broker's consumers. Their counts are shared with other brokers in leat.queue_uses.
 type consumerRegistry struct {
-	mu     sync.Mutex
-	queues map[eventstore.ChannelID]*queueUse
-	grown  bool // a consumer was added since the consumers were last counted
+	mu              sync.Mutex
+	queues          map[eventstore.ChannelID]*queueUse
+	addedSinceCount bool // a consumer was added since the consumers were last counted
 }
 
 // queueUse has the consumers of a queue. The mutex of uses guards its fields.
 type queueUse struct {
-	id        eventstore.ChannelID
-	consumers []*Consumer   // in the order of their arrival
-	stale     bool          // leat.queue_uses does not have these consumers yet
-	first     bool          // no other broker has a single active consumer that registered earlier
-	writing   chan struct{} // mutex that serializes this queue's writes to leat.queue_uses
+	id              eventstore.ChannelID
+	consumers       []*Consumer   // in the order of their arrival
+	stale           bool          // leat.queue_uses does not have these consumers yet
+	registeredFirst bool          // no other broker has a single active consumer that registered earlier
+	writeLock       chan struct{} // mutex that serializes this queue's writes to leat.queue_uses
 }
 
 // queue returns the consumers of a queue. The caller holds mu.
 func (u *consumerRegistry) queue(id eventstore.ChannelID) *queueUse {
 	q := u.queues[id]
 	if q == nil {
-		q = &queueUse{id: id, writing: make(chan struct{}, 1)}
+		q = &queueUse{id: id, writeLock: make(chan struct{}, 1)}
 		u.queues[id] = q
 	}
 	return q
@@ -51,7 +51,7 @@ func (u *consumerRegistry) add(c *Consumer) error {
 		return queueInUse(c)
 	}
 	q.consumers, q.stale, c.use = append(q.consumers, c), true, q
-	u.grown = true
+	u.addedSinceCount = true
 	return nil
 }
 
@@ -63,24 +63,24 @@ func (u *consumerRegistry) remove(c *Consumer) (found bool) {
 	if i < 0 {
 		return false
 	}
-	if q.single() == c {
-		q.first = false // the next single active consumer may be on another broker
+	if q.firstSingleActive() == c {
+		q.registeredFirst = false // the next single active consumer may be on another broker
 	}
 	q.consumers, q.stale = slices.Delete(q.consumers, i, i+1), true
 	return true
 }
 
-// single returns the first consumer in single-active-consumer mode, or nil.
-func (q *queueUse) single() *Consumer {
+// firstSingleActive returns the first consumer in single-active-consumer mode, or nil.
+func (q *queueUse) firstSingleActive() *Consumer {
 	if i := slices.IndexFunc(q.consumers, func(c *Consumer) bool { return c.request.Single }); i >= 0 {
 		return q.consumers[i]
 	}
 	return nil
 }
 
-// since returns when the first consumer in single-active-consumer mode registered, or nil.
-func (q *queueUse) since() *time.Time {
-	if c := q.single(); c != nil {
+// singleActiveSince returns when the first consumer in single-active-consumer mode registered, or nil.
+func (q *queueUse) singleActiveSince() *time.Time {
+	if c := q.firstSingleActive(); c != nil {
 		return c.registeredAt
 	}
 	return nil
@@ -88,9 +88,9 @@ func (q *queueUse) since() *time.Time {
 
 // setActive records whether the queue's single active consumer, the earliest across all brokers, is on this broker.
 func (q *queueUse) setActive(first bool) {
-	if q.first != first {
-		q.first = first
-		if c := q.single(); c != nil {
+	if q.registeredFirst != first {
+		q.registeredFirst = first
+		if c := q.firstSingleActive(); c != nil {
 			c.wakeNext()
 		}
 	}
@@ -100,7 +100,7 @@ func (q *queueUse) setActive(first bool) {
 func (u *consumerRegistry) isActive(c *Consumer) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return c.use.first && c.use.single() == c
+	return c.use.registeredFirst && c.use.firstSingleActive() == c
 }
 
 func queueInUse(c *Consumer) *eventstore.Error {
@@ -148,19 +148,19 @@ where u.consumers > 0 and `
 
 const leaveQueueSQL = `-- commands.leaveQueue` + leaveSQL + `u.channel_id = $1 and u.broker = $2`
 
-// note writes a queue's consumers to leat.queue_uses, unless another call has done so meanwhile. It returns
+// saveQueueUse writes a queue's consumers to leat.queue_uses, unless another call has done so meanwhile. It returns
 // queue_in_use on a conflict with an Exclusive consumer.
-func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
+func (dl *Deliverer) saveQueueUse(ctx context.Context, q *queueUse) error {
 	select {
-	case q.writing <- struct{}{}:
-		defer func() { <-q.writing }()
+	case q.writeLock <- struct{}{}:
+		defer func() { <-q.writeLock }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	u := &dl.registry
 	u.mu.Lock()
-	stale, consumers, since := q.stale, slices.Clone(q.consumers), q.since()
-	single := q.single() != nil
+	stale, consumers, since := q.stale, slices.Clone(q.consumers), q.singleActiveSince()
+	single := q.firstSingleActive() != nil
 	q.stale = false
 	u.mu.Unlock()
 	if !stale {
@@ -177,7 +177,7 @@ func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 	} else {
 		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(briefLocksSQL, "2s"),
 			stmt.OneRow(lockQueueSQL, []any{q.id}).Then(func() error { alive = true; return nil }),
-			stmt.OneRow(noteConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connected(consumers)}, &now, &first))
+			stmt.OneRow(noteConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connectionsJSON(consumers)}, &now, &first))
 	}
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = core.ChannelNotFound(consumers[0].channel.Name)
@@ -205,8 +205,8 @@ func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 
 const maxListed = 100
 
-// connected returns the connection details of the first maxListed consumers, as JSON for leat.queue_uses.
-func connected(consumers []*Consumer) string {
+// connectionsJSON returns the connection details of the first maxListed consumers, as JSON for leat.queue_uses.
+func connectionsJSON(consumers []*Consumer) string {
 	type connection struct {
 		Consumer string    `json:"consumer"`
 		Client   string    `json:"client"`
@@ -228,7 +228,7 @@ func (dl *Deliverer) register(ctx context.Context, c *Consumer) error {
 	if err := dl.registry.add(c); err != nil {
 		return err
 	}
-	err := dl.note(ctx, c.use)
+	err := dl.saveQueueUse(ctx, c.use)
 	if err != nil {
 		dl.registry.remove(c)
 	}
@@ -245,7 +245,7 @@ func (dl *Deliverer) unregister(c *Consumer) {
 	}
 	ctx, cancel := context.WithTimeout(dl.env.Work, unregisterTimeout)
 	defer cancel()
-	_ = dl.note(ctx, c.use)
+	_ = dl.saveQueueUse(ctx, c.use)
 }
 
 const (
@@ -327,9 +327,9 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	}
 	dl.registry.checkLongHolds()
 	for _, q := range dl.registry.compare(rows) {
-		switch err := dl.note(ctx, q); {
+		switch err := dl.saveQueueUse(ctx, q); {
 		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // end the consumers: with a full prefetch window, they would not see the error
-			dl.registry.end(q, err)
+			dl.registry.endConsumers(q, err)
 		default:
 			errs = append(errs, err)
 		}
@@ -342,10 +342,10 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 func (u *consumerRegistry) counts() (queues, consumers int, steady bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	steady, u.grown = !u.grown, false
+	steady, u.addedSinceCount = !u.addedSinceCount, false
 	for _, q := range u.queues {
 		consumers += len(q.consumers)
-		steady = steady && !q.stale && q.single() == nil
+		steady = steady && !q.stale && q.firstSingleActive() == nil
 	}
 	return len(u.queues), consumers, steady
 }
@@ -360,7 +360,7 @@ func (u *consumerRegistry) compare(rows []ownUse) (wrong []*queueUse) {
 		u.queue(row.Queue) // creates an entry even if the queue has no local consumers
 	}
 	for id, q := range u.queues {
-		row, since := known[id], q.since()
+		row, since := known[id], q.singleActiveSince()
 		for _, c := range q.consumers {
 			if row.Queue != 0 {
 				c.setTimeout(row.Timeout)
@@ -380,8 +380,8 @@ func (u *consumerRegistry) compare(rows []ownUse) (wrong []*queueUse) {
 	return wrong
 }
 
-// end ends all consumers of a queue with an error.
-func (u *consumerRegistry) end(q *queueUse, err error) {
+// endConsumers ends all consumers of a queue with an error.
+func (u *consumerRegistry) endConsumers(q *queueUse, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, c := range q.consumers {

@@ -2,14 +2,14 @@ package deliver
 
 import "time"
 
-// silence tracks whether a consumer has shown any activity since one of its leases expired. If not, it may be frozen or
+// liveness tracks whether a consumer has shown any activity since one of its leases expired. If not, it may be frozen or
 // disconnected, and would use up the attempts of every message sent to it.
-type silence int
+type liveness int
 
 const (
-	heard  silence = iota
-	silent         // a lease has expired, and onSilence has not been called yet
-	asked
+	livenessActive liveness = iota
+	livenessSilent          // a lease has expired, and onSilence has not been called yet
+	livenessProbed
 )
 
 // OnSilence enables detection of unresponsive clients: whenever one of the consumer's leases expires, deliveries are
@@ -21,8 +21,8 @@ func (c *Consumer) OnSilence(ask func()) { c.onSilence = ask }
 func (c *Consumer) Heard() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.silence != heard {
-		c.silence = heard
+	if c.liveness != livenessActive {
+		c.liveness = livenessActive
 		c.wakeNext()
 	}
 }
@@ -32,17 +32,17 @@ func (c *Consumer) expire(now time.Time) time.Time {
 	before := c.outstanding.len()
 	next, timedOut := c.outstanding.expire(now)
 	c.revoke(timedOut, true)
-	if c.outstanding.len() < before && c.onSilence != nil && c.silence == heard {
-		c.silence = silent
+	if c.outstanding.len() < before && c.onSilence != nil && c.liveness == livenessActive {
+		c.liveness = livenessSilent
 	}
 	return next
 }
 
-func (c *Consumer) tellSilence() {
+func (c *Consumer) notifySilence() {
 	c.mu.Lock()
-	ask := c.silence == silent
+	ask := c.liveness == livenessSilent
 	if ask {
-		c.silence = asked
+		c.liveness = livenessProbed
 	}
 	c.mu.Unlock()
 	if ask {

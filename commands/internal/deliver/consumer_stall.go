@@ -35,7 +35,7 @@ func (c *Consumer) revoke(receipts []eventstore.Receipt, timedOut bool) {
 	}
 }
 
-func (c *Consumer) tellRevoked() {
+func (c *Consumer) notifyRevoked() {
 	c.mu.Lock()
 	revoked := c.revoked
 	c.revoked = nil
@@ -51,15 +51,15 @@ func (c *Consumer) tellRevoked() {
 // consumers get them. An ack or a resume ends it early, because it shows that the consumer is not stuck.
 const revokeCoolDown = 10 * time.Second
 
-// noticeTaken detects messages that are redelivered while the consumer still holds the same attempt. That means that
+// detectExternalRelease detects messages that are redelivered while the consumer still holds the same attempt. That means that
 // someone else released them, perhaps on another broker or from SQL. The caller holds mu.
-func (c *Consumer) noticeTaken(deliveries []Delivery) {
+func (c *Consumer) detectExternalRelease(deliveries []Delivery) {
 	if c.releasing.Load() > 0 {
 		return
 	}
 	for i := range deliveries {
 		d := &deliveries[i]
-		if h := c.outstanding.of[d.MessageID]; h.attempt == d.Attempt {
+		if h := c.outstanding.byMessage[d.MessageID]; h.attempt == d.Attempt {
 			taken := []eventstore.Receipt{{Delivery: h.delivery, Message: d.MessageID}}
 			c.outstanding.remove(taken)
 			c.revoke(taken, false)
@@ -71,7 +71,7 @@ func (c *Consumer) noticeTaken(deliveries []Delivery) {
 func (c *Consumer) endCoolDown() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.coolDownUntil.IsZero() && !c.relieving {
+	if !c.coolDownUntil.IsZero() && !c.operatorReleasing {
 		c.coolDownUntil = time.Time{}
 		c.wakeNext()
 	}
@@ -90,18 +90,18 @@ type heldMessages struct {
 	Delivery eventstore.Position `json:"delivery,omitzero"` // the oldest outstanding delivery
 }
 
-// longHoldLooks is for how many periodic checks (watchUses) a consumer's oldest delivery must stay unsettled before the
+// longHoldChecks is for how many periodic checks (watchUses) a consumer's oldest delivery must stay unsettled before the
 // consumer list shows it as long-held.
-const longHoldLooks = 3
+const longHoldChecks = 3
 
 // checkLongHold checks the consumer for long-held deliveries, and reports whether the consumer list needs an update.
 func (c *Consumer) checkLongHold() (changed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	h, before := &c.held, c.held.listed
+	h, before := &c.longHold, c.longHold.listed
 	if oldest := c.outstanding.oldest(); oldest != h.oldest {
 		*h = longHold{oldest: oldest}
-	} else if h.checks++; h.checks%longHoldLooks == 0 {
+	} else if h.checks++; h.checks%longHoldChecks == 0 {
 		h.listed = heldMessages{c.outstanding.len(), oldest}
 	}
 	return h.listed != before
@@ -110,7 +110,7 @@ func (c *Consumer) checkLongHold() (changed bool) {
 func (c *Consumer) listedHold() heldMessages {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.held.listed
+	return c.longHold.listed
 }
 
 // checkLongHolds checks which deliveries each consumer has left unsettled for several seconds. If that has changed, it

@@ -28,12 +28,12 @@ type Deliverer struct {
 
 	roundTimeout time.Duration // statement timeout of a delivery query in a shared transaction
 
-	mu          sync.Mutex
-	dispatchers map[eventstore.ChannelID]*dispatcher
-	blockedAcks map[eventstore.ChannelID]*blockedAcks
-	idleAcksAt  time.Time     // time of the next or last flush of idle consumers' acks
-	checking    bool          // the fallbackCheck goroutine is running
-	checkNow    chan struct{} // triggers an immediate check for messages that arrived without a wake-up
+	mu              sync.Mutex
+	dispatchers     map[eventstore.ChannelID]*dispatcher
+	blockedAcks     map[eventstore.ChannelID]*blockedAcks
+	idleAcksAt      time.Time     // time of the next or last flush of idle consumers' acks
+	fallbackRunning bool          // the fallbackCheck goroutine is running
+	checkNow        chan struct{} // triggers an immediate check for messages that arrived without a wake-up
 }
 
 // New returns a Deliverer.
@@ -44,7 +44,7 @@ func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 		claims:          make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
 		dispatchers:     map[eventstore.ChannelID]*dispatcher{},
 		blockedAcks:     map[eventstore.ChannelID]*blockedAcks{},
-		blockedAckSlots: make(chan struct{}, roundBatches),
+		blockedAckSlots: make(chan struct{}, maxConcurrentRounds),
 		checkNow:        make(chan struct{}, 1),
 
 		roundTimeout: roundTimeout,
@@ -54,9 +54,9 @@ func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	return dl
 }
 
-// roundBatches limits the concurrent rounds (transactions shared by acks and deliveries), and also the concurrent
+// maxConcurrentRounds limits the concurrent rounds (transactions shared by acks and deliveries), and also the concurrent
 // batches of acks that wait for a lock.
-const roundBatches = 2
+const maxConcurrentRounds = 2
 
 // Run keeps the other brokers informed of this one's consumers, until the context ends.
 func (dl *Deliverer) Run(ctx context.Context) error {

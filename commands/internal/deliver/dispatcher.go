@@ -15,14 +15,14 @@ import (
 
 // Dispatcher intervals and limits.
 const (
-	fallbackInterval = time.Second            // how often to check for messages that arrived without a wake-up
-	retryInterval    = 250 * time.Millisecond // retry interval while the views or the database are unavailable
-	claimTimeout     = 10 * time.Second
-	claimWaiters     = 100  // maximum waiting polls served by one claim
-	claimMessages    = 2000 // maximum messages that one query leases for a group of polls
-	claimShare       = 100  // each waiting poll's guaranteed share of the claimMessages limit
-	settledEvery     = 64   // every nth delivery query also reads how far the log is final, which takes 0.1 ms
-	unlimited        = 1 << 30
+	fallbackInterval     = time.Second            // how often to check for messages that arrived without a wake-up
+	retryInterval        = 250 * time.Millisecond // retry interval while the views or the database are unavailable
+	claimTimeout         = 10 * time.Second
+	maxClaimWaiters      = 100  // maximum waiting polls served by one claim
+	maxClaimMessages     = 2000 // maximum messages that one query leases for a group of polls
+	minMessagesPerWaiter = 100  // each waiting poll's guaranteed share of the maxClaimMessages limit
+	claimsPerSettledRead = 64   // every nth delivery query also reads how far the log is final, which takes 0.1 ms
+	unlimited            = 1 << 30
 )
 
 // dispatcher serves the polls of one queue. Whenever messages may have become ready, it runs one claim at a time for
@@ -34,35 +34,35 @@ type dispatcher struct {
 	deliverMu sync.Mutex    // held while the dispatcher, or a publish with a Reservation, delivers messages
 
 	// Guarded by the Deliverer's mu.
-	waiters        []*waiter // by priority, then in the order of their arrival
-	running        bool
-	asleep         bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
-	checked        bool      // the periodic check of all queues has covered this one since it went to sleep
-	lastClaimLarge bool      // the last delivery query found enough messages to justify its own commit
-	maxPerWaiter   int       // maximum messages per waiter; lower if messages are large
-	lowestReleased int64     // lowest ID of the messages released since the last delivery query
-	emptySince     time.Time // when a delivery query last emptied the queue; zero after a wake-up
-	gatherer       batch.Gatherer
+	waiters         []*waiter // by priority, then in the order of their arrival
+	running         bool
+	asleep          bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
+	fallbackChecked bool      // the periodic check of all queues has covered this one since it went to sleep
+	lastClaimLarge  bool      // the last delivery query found enough messages to justify its own commit
+	maxPerWaiter    int       // maximum messages per waiter; lower if messages are large
+	lowestReleased  int64     // lowest ID of the messages released since the last delivery query
+	emptySince      time.Time // when a delivery query last emptied the queue; zero after a wake-up
+	gatherer        batch.Gatherer
 
 	// State for direct delivery, in which a publish hands messages straight to a waiting poll (Reservation). Guarded by
 	// the Deliverer's mu.
-	spare     int           // fair share of messages for a poll that the last query left unserved; 0 if none was
-	reserveAt time.Time     // publishes may not deliver directly to a waiting poll before this time
-	attempted chan struct{} // closed when the dispatcher's current or next delivery attempt ends
+	unservedShare int           // fair share of messages for a poll that the last query left unserved; 0 if none was
+	reserveAt     time.Time     // publishes may not deliver directly to a waiting poll before this time
+	attemptDone   chan struct{} // closed when the dispatcher's current or next delivery attempt ends
 
 	// These fields belong to the dispatcher's goroutine. A publish that delivers directly (Reservation) may use those
 	// that change only under the turn mutex.
-	from            scanBounds
-	settled         eventstore.Position // no uncommitted message is at or below this position
-	claims          int
-	releases        sync.WaitGroup // pending releases of messages that were claimed but not handed over
-	full            core.Pacer
-	deliveryRate    deliveryRate
-	failed          bool // the last attempt met a temporary error
-	commitUncertain bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
-	scanFellShort   bool // the last scan skipped the start of the queue, and found fewer messages than requested
-	expected        int  // messages found by the last delivery query, as an estimate for the next
-	evicted         bool // a delivery query was dropped from a shared transaction, and none has succeeded since
+	from             scanBounds
+	settledPosition  eventstore.Position // no uncommitted message is at or below this position
+	claims           int
+	releases         sync.WaitGroup // pending releases of messages that were claimed but not handed over
+	fullScanPacer    core.Pacer
+	deliveryRate     deliveryRate
+	failed           bool // the last attempt met a temporary error
+	commitUncertain  bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
+	scanFellShort    bool // the last scan skipped the start of the queue, and found fewer messages than requested
+	expectedMessages int  // messages found by the last delivery query, as an estimate for the next
+	evicted          bool // a delivery query was dropped from a shared transaction, and none has succeeded since
 
 	keysBounded bool // the queue has keyConcurrency now
 
@@ -126,9 +126,9 @@ func (d *dispatcher) pause() time.Duration {
 	case d.allowance <= 0:
 		return min(max(d.rate.Wait(time.Now()), time.Millisecond), retryInterval) // capped, because the rate limit may be raised
 	case d.scanFellShort:
-		at, _ := d.full.Due(time.Now())
+		at, _ := d.fullScanPacer.Due(time.Now())
 		return min(fallbackInterval, time.Until(at))
-	case d.full.Took > maxCheck:
+	case d.fullScanPacer.Took > fallbackBudget:
 		return fallbackInterval
 	default:
 		return forever
@@ -140,7 +140,7 @@ func (d *dispatcher) markAsleep() (pause time.Duration, needed bool) {
 	pause = d.pause()
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	d.running, d.checked = len(d.waiters) > 0, false
+	d.running, d.fallbackChecked = len(d.waiters) > 0, false
 	if d.asleep = d.running && pause == forever; d.asleep {
 		d.deliverer.ensureFallbackCheck()
 	}
@@ -162,7 +162,7 @@ func (d *dispatcher) round() error {
 	}
 	for filtering = d.waitersWithReadyKeys(filtering); len(filtering) > 0; {
 		same, others := splitByFilter(filtering)
-		group, rest := d.take(same)
+		group, rest := d.takeWaiters(same)
 		filtering = slices.Concat(rest, others)
 		if d.allowance <= 0 {
 			d.finishAttempt(filtering, nil)
@@ -208,9 +208,9 @@ func (d *dispatcher) waiting() (open, filtering []*waiter) {
 	return open, filtering
 }
 
-// take selects and marks the next waiting polls to serve with one query, all of the same priority. rest are the polls
+// takeWaiters selects and marks the next waiting polls to serve with one query, all of the same priority. rest are the polls
 // behind them.
-func (d *dispatcher) take(line []*waiter) (group, rest []*waiter) {
+func (d *dispatcher) takeWaiters(line []*waiter) (group, rest []*waiter) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	d.gatherer.Begin()
@@ -218,11 +218,11 @@ func (d *dispatcher) take(line []*waiter) (group, rest []*waiter) {
 	d.lowestReleased = math.MaxInt64
 	sure := 0
 	for i, w := range line {
-		if w.left {
+		if w.removed {
 			continue
 		}
-		share := min(w.req.Max, claimShare)
-		if len(group) == claimWaiters || sure+share > claimMessages || len(group) >= d.allowance ||
+		share := min(w.req.Max, minMessagesPerWaiter)
+		if len(group) == maxClaimWaiters || sure+share > maxClaimMessages || len(group) >= d.allowance ||
 			len(group) > 0 && w.priority != group[0].priority {
 			rest = line[i:]
 			break
@@ -236,13 +236,13 @@ func (d *dispatcher) take(line []*waiter) (group, rest []*waiter) {
 	return group, rest
 }
 
-// limitRequests limits a group of waiting polls to claimMessages messages in total. Small requests are met in full, and larger
+// limitRequests limits a group of waiting polls to maxClaimMessages messages in total. Small requests are met in full, and larger
 // ones split the remainder evenly. A poll on its own is not limited.
 func limitRequests(group []*waiter) {
 	if len(group) < 2 {
 		return
 	}
-	left := claimMessages
+	left := maxClaimMessages
 	greedy := slices.SortedFunc(slices.Values(group), func(a, b *waiter) int { return a.want - b.want })
 	for i, w := range greedy {
 		w.want = min(w.want, left/(len(greedy)-i))
@@ -255,12 +255,12 @@ func limitRequests(group []*waiter) {
 // A scan that resumes from the previous position may miss messages. That is fine for polls that can wait for the next
 // full scan. If a poll needs its response now, serve runs a full scan at once.
 func (d *dispatcher) serve(line []*waiter) error {
-	_, full := d.full.Due(time.Now())
+	_, full := d.fullScanPacer.Due(time.Now())
 	for len(line) > 0 {
-		if !d.shares(full) {
-			line = d.dismissCarriers(line)
+		if !d.sharesTransaction(full) {
+			line = d.completePollsWithAcks(line)
 		}
-		group, rest := d.take(line)
+		group, rest := d.takeWaiters(line)
 		if len(group) == 0 {
 			d.finishAttempt(rest, nil) // the delivery rate limit is used up
 			return nil
@@ -301,10 +301,10 @@ func (d *dispatcher) serve(line []*waiter) error {
 func (d *dispatcher) recordClaim(served []*waiter, unserved int, took time.Duration, enough bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if d.spare = 0; unserved > 0 {
-		d.spare = d.deliveryRate.quantum(time.Now(), len(served)+unserved)
+	if d.unservedShare = 0; unserved > 0 {
+		d.unservedShare = d.deliveryRate.quantum(time.Now(), len(served)+unserved)
 	}
-	d.lastClaimLarge = d.expected >= batch.MinItems
+	d.lastClaimLarge = d.expectedMessages >= batch.MinItems
 	if len(served) > 0 {
 		if enough && !d.lastClaimLarge && served[0].ack != nil { // ack-and-poll callers poll again at once, so waiting to batch them is cheap
 			d.gatherer.Merge(max(0, len(d.waiters)-len(served)))
@@ -357,8 +357,8 @@ func (d *dispatcher) finishAttempt(waiters []*waiter, err error) {
 		delivered += len(w.deliveries)
 		d.releaseExcess(w)
 		switch {
-		case w.left:
-			d.giveBack(w, receiptsOf(w.deliveries))
+		case w.removed:
+			d.releaseUndelivered(w, receiptsOf(w.deliveries))
 			w.deliveries = nil
 		case len(w.deliveries) > 0:
 			countDeliveries(dl.env.Metrics, w.deliveries)
@@ -369,10 +369,10 @@ func (d *dispatcher) finishAttempt(waiters []*waiter, err error) {
 			d.respond(w, err)
 		case w.ack != nil:
 			d.respond(w, err)
-		case w.unwanted:
+		case w.windowClosed:
 			d.respond(w, nil)
 		default:
-			w.note(err)
+			w.recordError(err)
 		}
 	}
 	d.delivered(delivered)
@@ -384,16 +384,16 @@ func (d *dispatcher) releaseExcess(w *waiter) {
 	switch {
 	case len(w.excess) > 0:
 		d.maxPerWaiter = max(1, len(w.deliveries))
-		d.giveBack(w, w.excess)
+		d.releaseUndelivered(w, w.excess)
 		w.excess = nil
 	case len(w.deliveries) > 0:
 		d.maxPerWaiter = min(d.maxPerWaiter+d.maxPerWaiter/8+1, unlimited)
 	}
 }
 
-// giveBack releases messages that were leased for a waiting poll but not handed to it. The next delivery query waits
+// releaseUndelivered releases messages that were leased for a waiting poll but not handed to it. The next delivery query waits
 // for the release, so that it does not deliver later messages first. The caller holds the Deliverer's mu.
-func (d *dispatcher) giveBack(w *waiter, receipts []eventstore.Receipt) {
+func (d *dispatcher) releaseUndelivered(w *waiter, receipts []eventstore.Receipt) {
 	if len(receipts) == 0 {
 		return
 	}
@@ -401,7 +401,7 @@ func (d *dispatcher) giveBack(w *waiter, receipts []eventstore.Receipt) {
 	d.deliverer.env.Hold()
 	d.releases.Go(func() {
 		defer d.deliverer.env.Leave()
-		d.deliverer.giveBack(d.channel, w.req.Consumer, receipts)
+		d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, receipts)
 	})
 }
 

@@ -76,7 +76,7 @@ func (dl *Deliverer) extendSettlement(ctx context.Context, s settlement, lease p
 		return e, err
 	}
 	local := time.Now() // for converting deadlines to the broker's clock, which may differ from the database's
-	if e.SettleResult, err = dl.settled(ctx, s, statuses, position); err != nil {
+	if e.SettleResult, err = dl.settleResult(ctx, s, statuses, position); err != nil {
 		return e, err
 	}
 	e.until, e.leases, e.overdue = asked, map[leaseEnd][]eventstore.Receipt{}, map[eventstore.Receipt]bool{}

@@ -10,12 +10,12 @@ import (
 	"leat/eventstore/quiet"
 )
 
-// maxCheck is the time budget of a fallback check: 1/20 of its interval.
-const maxCheck = fallbackInterval / core.FullScanShare
+// fallbackBudget is the time budget of a fallback check: 1/20 of its interval.
+const fallbackBudget = fallbackInterval / core.FullScanShare
 
-// checkPerQueue is how much each queue adds to the time budget (maxCheck) of the periodic check for deliverable
+// fallbackBudgetPerQueue is how much each queue adds to the time budget (fallbackBudget) of the periodic check for deliverable
 // messages. It is less than querying the queue separately would cost.
-const checkPerQueue = 200 * time.Microsecond
+const fallbackBudgetPerQueue = 200 * time.Microsecond
 
 // The check costs a few index lookups per queue, whatever the table statistics say. Without the LIMIT clauses, the
 // planner might read all messages of all queues.
@@ -56,8 +56,8 @@ select array(
 
 // ensureFallbackCheck starts the fallback check if it does not run. The caller holds mu.
 func (dl *Deliverer) ensureFallbackCheck() {
-	if !dl.checking {
-		dl.checking = true
+	if !dl.fallbackRunning {
+		dl.fallbackRunning = true
 		dl.env.Hold()
 		go dl.fallbackCheck()
 	}
@@ -90,11 +90,11 @@ func (dl *Deliverer) fallbackCheck() {
 		}
 		if every < fallbackInterval {
 			scan.Reset()
-		} else if !dl.due(&scan, len(queues)) {
+		} else if !dl.isScanDue(&scan, len(queues)) {
 			queues = unchecked
 		}
 		var changed []eventstore.ChannelID
-		known := every < fallbackInterval && len(queues) > fewQueues
+		known := every < fallbackInterval && len(queues) > fullCheckMaxQueues
 		if known {
 			changed, known = dl.changedQueues(&seen, eventsPerQueue*len(queues))
 		}
@@ -112,7 +112,7 @@ func (dl *Deliverer) fallbackCheck() {
 	}
 }
 
-func (dl *Deliverer) due(scan *quiet.Scan, queues int) bool {
+func (dl *Deliverer) isScanDue(scan *quiet.Scan, queues int) bool {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	return scan.Due(ctx, dl.env.Pool, queues)
@@ -120,8 +120,8 @@ func (dl *Deliverer) due(scan *quiet.Scan, queues int) bool {
 
 // Thresholds that decide when reading the new events is cheaper than checking every queue.
 const (
-	fewQueues      = 8
-	eventsPerQueue = 10
+	fullCheckMaxQueues = 8
+	eventsPerQueue     = 10
 )
 
 const changedSQL = `-- commands.changed
@@ -155,14 +155,14 @@ func (dl *Deliverer) sleepingQueues() (queues, unchecked []eventstore.ChannelID)
 		if !d.asleep {
 			continue
 		}
-		if !d.checked {
-			d.checked, unchecked = true, append(unchecked, id)
+		if !d.fallbackChecked {
+			d.fallbackChecked, unchecked = true, append(unchecked, id)
 		}
 		if queues = append(queues, id); len(d.waiters) == 0 { // a publish has delivered directly to the last waiting poll
 			d.endPause()
 		}
 	}
-	dl.checking = len(queues) > 0
+	dl.fallbackRunning = len(queues) > 0
 	return queues, unchecked
 }
 
@@ -178,7 +178,7 @@ func (dl *Deliverer) findReady(queues []eventstore.ChannelID) (found []eventstor
 		ids[i] = int32(id)
 	}
 	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(lookPlanSQL), stmt.OneRow(lookSQL, []any{ids}, &found))
-	if err != nil || time.Since(start) > maxCheck+time.Duration(len(queues))*checkPerQueue {
+	if err != nil || time.Since(start) > fallbackBudget+time.Duration(len(queues))*fallbackBudgetPerQueue {
 		return queues
 	}
 	return found

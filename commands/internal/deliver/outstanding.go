@@ -10,8 +10,8 @@ import (
 // outstanding are the deliveries that a consumer has to settle. A delivery is not
 // outstanding any more when its lease has ended, or when its message is delivered again.
 type outstanding struct {
-	groups leaseHeap
-	of     map[eventstore.MessageID]heldDelivery
+	groups    leaseHeap
+	byMessage map[eventstore.MessageID]heldDelivery
 }
 
 // heldDelivery is the outstanding delivery of a message.
@@ -31,17 +31,17 @@ type leaseEnd struct {
 type leaseGroup struct {
 	end       leaseEnd
 	receipts  []eventstore.Receipt
-	left      int // number of receipts that are still outstanding
+	remaining int // number of receipts that are still outstanding
 	heapIndex int // index in the heap
 }
 
 func newOutstanding() outstanding {
-	return outstanding{of: map[eventstore.MessageID]heldDelivery{}}
+	return outstanding{byMessage: map[eventstore.MessageID]heldDelivery{}}
 }
 
 // find returns the delivery record for a receipt. Its group is nil unless the receipt is outstanding.
 func (o *outstanding) find(r eventstore.Receipt) heldDelivery {
-	if h := o.of[r.Message]; h.delivery == r.Delivery {
+	if h := o.byMessage[r.Message]; h.delivery == r.Delivery {
 		return h
 	}
 	return heldDelivery{}
@@ -50,12 +50,12 @@ func (o *outstanding) find(r eventstore.Receipt) heldDelivery {
 // add records receipts with their lease deadline, replacing any earlier deadline. attempt returns the attempt number of
 // the i-th receipt.
 func (o *outstanding) add(receipts []eventstore.Receipt, end leaseEnd, attempt func(int) int) {
-	group := &leaseGroup{end: end, receipts: receipts, left: len(receipts)}
+	group := &leaseGroup{end: end, receipts: receipts, remaining: len(receipts)}
 	for i, r := range receipts {
-		o.leave(o.of[r.Message].group)
-		o.of[r.Message] = heldDelivery{r.Delivery, attempt(i), group}
+		o.leave(o.byMessage[r.Message].group)
+		o.byMessage[r.Message] = heldDelivery{r.Delivery, attempt(i), group}
 	}
-	if group.left > 0 {
+	if group.remaining > 0 {
 		heap.Push(&o.groups, group)
 	}
 }
@@ -65,7 +65,7 @@ func (o *outstanding) remove(receipts []eventstore.Receipt) (n int) {
 	for _, r := range receipts {
 		if group := o.find(r).group; group != nil {
 			n++
-			delete(o.of, r.Message)
+			delete(o.byMessage, r.Message)
 			o.leave(group)
 		}
 	}
@@ -77,7 +77,7 @@ func (o *outstanding) leave(group *leaseGroup) {
 	if group == nil {
 		return
 	}
-	if group.left--; group.left == 0 {
+	if group.remaining--; group.remaining == 0 {
 		heap.Remove(&o.groups, group.heapIndex)
 	}
 }
@@ -95,7 +95,7 @@ func (o *outstanding) expire(now time.Time) (next time.Time, timedOut []eventsto
 			if o.find(r).group != group {
 				continue
 			}
-			delete(o.of, r.Message)
+			delete(o.byMessage, r.Message)
 			if group.end.timeout {
 				timedOut = append(timedOut, r)
 			}
@@ -128,12 +128,12 @@ func (o *outstanding) endingBefore(end time.Time) (receipts []eventstore.Receipt
 }
 
 // len returns the number of outstanding deliveries.
-func (o *outstanding) len() int { return len(o.of) }
+func (o *outstanding) len() int { return len(o.byMessage) }
 
 // all returns the outstanding receipts.
 func (o *outstanding) all() []eventstore.Receipt {
-	receipts := make([]eventstore.Receipt, 0, len(o.of))
-	for id, h := range o.of {
+	receipts := make([]eventstore.Receipt, 0, len(o.byMessage))
+	for id, h := range o.byMessage {
 		receipts = append(receipts, eventstore.Receipt{Delivery: h.delivery, Message: id})
 	}
 	return receipts
@@ -141,7 +141,7 @@ func (o *outstanding) all() []eventstore.Receipt {
 
 // oldest returns the earliest outstanding delivery, or 0.
 func (o *outstanding) oldest() (delivery eventstore.Position) {
-	for _, h := range o.of {
+	for _, h := range o.byMessage {
 		if delivery == 0 || h.delivery < delivery {
 			delivery = h.delivery
 		}

@@ -64,17 +64,17 @@ func (dl *Deliverer) rewindScan(queue eventstore.ChannelID, receipts []eventstor
 
 // Limits for releasing the messages of a consumer that went away, and for retrying that release.
 const (
-	giveBackTimeout  = 5 * time.Second
-	giveBackInterval = 100 * time.Millisecond
+	releaseRetryTimeout  = 5 * time.Second
+	releaseRetryInterval = 100 * time.Millisecond
 )
 
-// giveBack releases messages of a consumer that went away. After an error it tries again
+// releaseWithRetry releases messages of a consumer that went away. After an error it tries again
 // for a while.
-func (dl *Deliverer) giveBack(ch core.Channel, consumer string, receipts []eventstore.Receipt) {
+func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts []eventstore.Receipt) {
 	if len(receipts) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(dl.env.Work, giveBackTimeout)
+	ctx, cancel := context.WithTimeout(dl.env.Work, releaseRetryTimeout)
 	defer cancel()
 	dl.rewindScan(ch.ID, receipts)
 	for {
@@ -87,7 +87,7 @@ func (dl *Deliverer) giveBack(ch core.Channel, consumer string, receipts []event
 		if core.IsGone(err) {
 			return
 		}
-		wait := time.NewTimer(giveBackInterval)
+		wait := time.NewTimer(releaseRetryInterval)
 		select {
 		case <-wait.C:
 			if temporary(err) {

@@ -194,7 +194,7 @@ func (dl *Deliverer) processOrders(ctx context.Context) error {
 	}
 	for _, o := range orders {
 		consumers := dl.registry.matching(o.appliesTo)
-		released, err := dl.relieve(ctx, consumers, &o)
+		released, err := dl.releaseConsumers(ctx, consumers, &o)
 		if err == nil {
 			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(responseOrderSQL, broker, o.Request, len(consumers), released))
 		}
@@ -205,9 +205,9 @@ func (dl *Deliverer) processOrders(ctx context.Context) error {
 	return nil
 }
 
-// relieve releases the consumers' messages. It first stops deliveries to all of them, so that none receives another's
+// releaseConsumers releases the consumers' messages. It first stops deliveries to all of them, so that none receives another's
 // messages.
-func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *releaseOrder) (released int, err error) {
+func (dl *Deliverer) releaseConsumers(ctx context.Context, consumers []*Consumer, o *releaseOrder) (released int, err error) {
 	for _, c := range consumers {
 		c.beginCoolDown(true)
 		defer c.beginCoolDown(false)
@@ -236,7 +236,7 @@ func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *rele
 func (c *Consumer) beginCoolDown(relieving bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.coolDownUntil, c.relieving = time.Now().Add(revokeCoolDown), relieving
+	c.coolDownUntil, c.operatorReleasing = time.Now().Add(revokeCoolDown), relieving
 	c.wakeNext()
 }
 

@@ -38,9 +38,9 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 		return nil
 	}
 	var attempted chan struct{}
-	if blocking && d.emptySince.IsZero() && messages <= d.spare {
+	if blocking && d.emptySince.IsZero() && messages <= d.unservedShare {
 		attempted = make(chan struct{})
-		d.attempted, d.spare = attempted, 0
+		d.attemptDone, d.unservedShare = attempted, 0
 	}
 	dl.mu.Unlock()
 	if attempted != nil {
@@ -68,9 +68,9 @@ func (d *dispatcher) endTurn() {
 	d.deliverMu.Unlock()
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if d.attempted != nil {
-		close(d.attempted)
-		d.attempted = nil
+	if d.attemptDone != nil {
+		close(d.attemptDone)
+		d.attemptDone = nil
 	}
 }
 
@@ -79,7 +79,7 @@ func (d *dispatcher) endTurn() {
 func (d *dispatcher) reserve(messages int) *waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if d.emptySince.IsZero() || d.commitUncertain || d.perSecond > 0 || len(d.waiters) == 0 || d.from.last() == 0 {
+	if d.emptySince.IsZero() || d.commitUncertain || d.perSecond > 0 || len(d.waiters) == 0 || d.from.reachedID() == 0 {
 		return nil
 	}
 	w := d.waiters[0]
@@ -108,7 +108,7 @@ func (r *Reservation) AppendArgs(args []any) []any {
 	if req.Lease > 0 {
 		lease = stmt.Interval(req.Lease)
 	}
-	return append(args, r.dispatcher.from.last()-1, consumer, lease)
+	return append(args, r.dispatcher.from.reachedID()-1, consumer, lease)
 }
 
 // Deliver ends the reservation. err is the result of the publish's commit. If there are no deliveries, the consumer

@@ -7,30 +7,30 @@ import (
 
 // Limits of the round-robin quantum: how many messages one waiter gets before the next is served.
 const (
-	flowTime   = 100 * time.Millisecond
-	maxQuantum = 16
+	rateDecayTime = 100 * time.Millisecond
+	maxQuantum    = 16
 )
 
 // deliveryRate tracks a queue's recent delivery rate, to decide how many messages each waiting poll gets per turn (the
 // round-robin quantum). Messages are normally split evenly among the polls, but each delivery has a fixed cost several
 // times that of a message. So under load, polls take turns and get several messages at once. The quantum is at most
-// what a poll got on average during the last flowTime, so shares even out within that period.
+// what a poll got on average during the last rateDecayTime, so shares even out within that period.
 type deliveryRate struct {
-	sum float64 // recently delivered messages, as a decaying sum
-	at  time.Time
+	sum       float64 // recently delivered messages, as a decaying sum
+	updatedAt time.Time
 }
 
 // add notes messages that were delivered.
 func (f *deliveryRate) add(now time.Time, messages int) {
-	f.sum = f.now(now) + float64(messages)
-	f.at = now
+	f.sum = f.valueAt(now) + float64(messages)
+	f.updatedAt = now
 }
 
-func (f *deliveryRate) now(now time.Time) float64 {
-	return f.sum * math.Exp(-now.Sub(f.at).Seconds()/flowTime.Seconds())
+func (f *deliveryRate) valueAt(now time.Time) float64 {
+	return f.sum * math.Exp(-now.Sub(f.updatedAt).Seconds()/rateDecayTime.Seconds())
 }
 
 // quantum returns the round-robin quantum: the minimum number of messages per waiter, while messages last.
 func (f *deliveryRate) quantum(now time.Time, waiters int) int {
-	return max(1, min(maxQuantum, int(f.now(now))/max(1, waiters)))
+	return max(1, min(maxQuantum, int(f.valueAt(now))/max(1, waiters)))
 }

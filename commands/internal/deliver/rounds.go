@@ -13,9 +13,9 @@ import (
 
 // Limits of a round: a transaction shared by acks and claims.
 const (
-	roundClaims   = 64                     // maximum number of queues that deliver in one shared transaction
-	roundTimeout  = 500 * time.Millisecond // statement timeout of each delivery query in a shared transaction
-	roundFailures = 4                      // after this many delivery queries fail, a shared transaction commits only acks
+	maxClaimsPerRound   = 64                     // maximum number of queues that deliver in one shared transaction
+	roundTimeout        = 500 * time.Millisecond // statement timeout of each delivery query in a shared transaction
+	maxFailuresPerRound = 4                      // after this many delivery queries fail, a shared transaction commits only acks
 )
 
 // newRounds creates the batcher for acks and short claims, which consumers send constantly. Each batch, or round,
@@ -23,10 +23,10 @@ const (
 // messages are held up while an ack waits for a lock. Claims thus also see the FIFO keys that the acks have unblocked.
 func (dl *Deliverer) newRounds() *batch.Coalescer[batch.Job] {
 	return &batch.Coalescer[batch.Job]{
-		Parallel:  roundBatches,
+		Parallel:  maxConcurrentRounds,
 		MinItems:  batch.MinItems,
 		MaxItems:  batch.MaxItems,
-		MaxWeight: roundClaims,
+		MaxWeight: maxClaimsPerRound,
 		Run:       dl.round,
 		Separable: batch.Separable,
 		Start:     dl.env.Workers.Run,
@@ -45,12 +45,12 @@ type roundClaim struct {
 // Size weights a queue with keyConcurrency so heavily that a shared transaction holds only one, because delivering from
 // it takes up to 1,024 locks.
 func (c *roundClaim) Size() (items, weight int) {
-	items = c.expected
+	items = c.expectedMessages
 	for _, a := range c.acks {
 		items += len(a.receipts)
 	}
 	if c.keysBounded {
-		return items, roundClaims/2 + 1
+		return items, maxClaimsPerRound/2 + 1
 	}
 	return items, 1
 }
@@ -80,7 +80,7 @@ func (dl *Deliverer) round(jobs []batch.Job) error {
 			return err
 		}
 		for i, c := range claims {
-			c.evicted = i == failed || run == roundFailures
+			c.evicted = i == failed || run == maxFailuresPerRound
 		}
 		claims = slices.DeleteFunc(claims, func(c *roundClaim) bool { return c.evicted })
 	}
@@ -115,14 +115,14 @@ func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed i
 		if c.commit == nil { // on a retry, keep the existing slow-commit timer
 			c.commit = dl.watchCommit(c.channel.ID)
 		}
-		if c.full() || i == 0 && !lone || i > 0 && claims[i-1].full() {
+		if c.isFullScan() || i == 0 && !lone || i > 0 && claims[i-1].isFullScan() {
 			statements = append(statements, stmt.OneRow(limitClaimsSQL, timeout, &clock[i], nil, nil))
 		}
 		for _, s := range c.claim(false) {
 			statements = append(statements, s.OnError(func() { failed = i }))
 		}
 	}
-	if n := len(claims); n > 1 && claims[n-1].full() {
+	if n := len(claims); n > 1 && claims[n-1].isFullScan() {
 		statements = append(statements, stmt.OneRow(limitClaimsSQL, timeout, &clock[n], nil, nil))
 	}
 	began := time.Now()
@@ -136,7 +136,7 @@ func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed i
 // from future shared transactions.
 func timeScans(claims []*roundClaim, clock []time.Time, total time.Duration) {
 	for i, c := range claims {
-		if c.took = 0; c.full() && len(claims) > 1 {
+		if c.took = 0; c.isFullScan() && len(claims) > 1 {
 			c.took = clock[i+1].Sub(clock[i])
 			total -= c.took
 		}

@@ -17,23 +17,23 @@ const maxSharedScan = 50 * time.Millisecond
 // separately.
 var errEvicted = errors.New("the claim has left its round")
 
-// shares reports whether the queue's next scan runs in a shared transaction, where it can delay other queues.
-func (d *dispatcher) shares(full bool) bool {
-	return !d.evicted && (!full || d.full.Took <= maxSharedScan)
+// sharesTransaction reports whether the queue's next scan runs in a shared transaction, where it can delay other queues.
+func (d *dispatcher) sharesTransaction(full bool) bool {
+	return !d.evicted && (!full || d.fullScanPacer.Took <= maxSharedScan)
 }
 
 // scan runs one query that leases messages for waiting polls without a key filter.
 func (d *dispatcher) scan(group []*waiter, full bool) error {
 	d.releases.Wait()
-	job := &claimJob{channel: d.channel, waiters: group, expected: d.expected, quantum: d.deliveryRate.quantum(time.Now(), len(group))}
-	if d.claims%settledEvery == 0 {
-		job.settled = &d.settled
+	job := &claimJob{channel: d.channel, waiters: group, expectedMessages: d.expectedMessages, quantum: d.deliveryRate.quantum(time.Now(), len(group))}
+	if d.claims%claimsPerSettledRead == 0 {
+		job.settled = &d.settledPosition
 	}
 	if !full {
 		job.from = &d.from
 	}
 	claim := d.claimAlone
-	if d.shares(full) {
+	if d.sharesTransaction(full) {
 		claim = d.claimInRound
 	}
 	start, err := claim(job)
@@ -42,15 +42,15 @@ func (d *dispatcher) scan(group []*waiter, full bool) error {
 		return err
 	}
 	if full {
-		d.full.Ran(start)
+		d.fullScanPacer.Ran(start)
 	}
 	d.claims++
-	d.evicted, d.expected = false, 0
+	d.evicted, d.expectedMessages = false, 0
 	for _, w := range group {
-		d.expected += len(w.deliveries)
+		d.expectedMessages += len(w.deliveries)
 	}
-	d.deliveryRate.add(time.Now(), d.expected)
-	d.from.advance(group, d.channel.FIFO, d.settled)
+	d.deliveryRate.add(time.Now(), d.expectedMessages)
+	d.from.advance(group, d.channel.FIFO, d.settledPosition)
 	return nil
 }
 
@@ -61,7 +61,7 @@ func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	c := &roundClaim{claimJob: job, acks: d.pendingAcks(job.waiters), keysBounded: d.keysBounded}
 	if d.claims == 0 {
 		for _, w := range job.waiters {
-			c.expected += w.want
+			c.expectedMessages += w.want
 		}
 	}
 	err = dl.rounds.Submit(context.Background(), c)

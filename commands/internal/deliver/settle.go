@@ -46,10 +46,10 @@ const (
 
 // settlement is a validated SettleRequest.
 type settlement struct {
-	channel  core.Channel
-	actor    string
-	receipts []eventstore.Receipt
-	repeated int // number of duplicate receipts in the request
+	channel    core.Channel
+	actor      string
+	receipts   []eventstore.Receipt
+	duplicates int // number of duplicate receipts in the request
 }
 
 // prepareSettle checks a request and looks up its queue.
@@ -82,7 +82,7 @@ func (dl *Deliverer) checkSettle(req SettleRequest, field string) (settlement, e
 			continue
 		}
 		if _, ok := seen[receipt]; ok {
-			s.repeated++
+			s.duplicates++
 			continue
 		}
 		seen[receipt] = struct{}{}
@@ -138,7 +138,7 @@ func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sq
 	if err := stmt.QueryRow(ctx, dl.env.DB, sql, args, &statuses, &position); err != nil {
 		return SettleResult{}, err
 	}
-	return dl.settled(ctx, s, statuses, position, same...)
+	return dl.settleResult(ctx, s, statuses, position, same...)
 }
 
 // withBatchTimeout adds core.BatchTimeout to a context. A consumer's own context has no deadline, so an ack or nack could hang
@@ -148,12 +148,12 @@ func withBatchTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 	return context.WithTimeout(ctx, core.BatchTimeout)
 }
 
-// settled builds the result of an ack, nack or release from the status of each receipt. A receipt that was settled
+// settleResult builds the result of an ack, nack or release from the status of each receipt. A receipt that was settled
 // earlier with one of the given outcomes counts as an idempotent repeat.
-func (dl *Deliverer) settled(
+func (dl *Deliverer) settleResult(
 	ctx context.Context, s settlement, statuses []status, position eventstore.Position, same ...string,
 ) (SettleResult, error) {
-	result := SettleResult{AlreadySettled: s.repeated, Position: position}
+	result := SettleResult{AlreadySettled: s.duplicates, Position: position}
 	if len(statuses) != len(s.receipts) {
 		return result, fmt.Errorf("settle in %s: got %d statuses for %d receipts", s.channel.Name, len(statuses), len(s.receipts))
 	}

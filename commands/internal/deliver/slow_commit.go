@@ -53,7 +53,7 @@ func (c *commitWatch) finish(waiters []*waiter, err error) error {
 			err = c.restartLeases(waiters)
 		}
 		c.finished <- struct{}{}
-		c.note(endSlowCommitSQL)
+		c.execBestEffort(endSlowCommitSQL)
 	}
 	if err != nil {
 		for _, w := range waiters {
@@ -80,7 +80,7 @@ func (c *commitWatch) announce() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
-		c.note(announceSlowCommitSQL, stmt.Interval(time.Since(c.began)))
+		c.execBestEffort(announceSlowCommitSQL, stmt.Interval(time.Since(c.began)))
 		select {
 		case <-c.finished:
 			return
@@ -89,9 +89,9 @@ func (c *commitWatch) announce() {
 	}
 }
 
-// note runs a statement that updates leat.slow_commits, without waiting for the disk or a standby. A failure is only
+// execBestEffort runs a statement that updates leat.slow_commits, without waiting for the disk or a standby. A failure is only
 // logged. A lease may then expire before it is renewed, in which case the consumer does not get those messages.
-func (c *commitWatch) note(sql string, args ...any) {
+func (c *commitWatch) execBestEffort(sql string, args ...any) {
 	env := c.deliverer.env
 	ctx, cancel := context.WithTimeout(env.Work, 3*time.Second)
 	defer cancel()
@@ -125,8 +125,8 @@ const restartLeasesSQL = `-- commands.restartLeases
 select l.delivery, l.message_ids, l.lease_until, extract(epoch from l.lease_until - clock_timestamp())::float8
 from leat_core.restart_leases($1, $2, $3, $4) l`
 
-// leased describes a delivery's renewed lease, as returned by leat_core.restart_leases.
-type leased struct {
+// renewedLease describes a delivery's renewed lease, as returned by leat_core.restart_leases.
+type renewedLease struct {
 	Delivery eventstore.Position
 	Messages []eventstore.MessageID
 	Until    time.Time
@@ -139,7 +139,7 @@ func (c *commitWatch) restart(waiters []*waiter, allowance time.Duration) error 
 		env        = c.deliverer.env
 		deliveries = make([]eventstore.Position, len(waiters))
 		leases     = make(pgtype.FlatArray[pgtype.Interval], len(waiters))
-		held       []leased
+		held       []renewedLease
 		began      = time.Now()
 	)
 	for i, w := range waiters {
@@ -153,7 +153,7 @@ func (c *commitWatch) restart(waiters []*waiter, allowance time.Duration) error 
 	err := stmt.Run(ctx, env.Pool, stmt.Statement{
 		SQL: restartLeasesSQL, Args: []any{c.queue, deliveries, leases, stmt.Interval(allowance)},
 		Read: func(rows pgx.Rows) (err error) {
-			held, err = pgx.CollectRows(rows, pgx.RowToStructByPos[leased])
+			held, err = pgx.CollectRows(rows, pgx.RowToStructByPos[renewedLease])
 			return err
 		},
 	})
@@ -161,8 +161,8 @@ func (c *commitWatch) restart(waiters []*waiter, allowance time.Duration) error 
 		return err
 	}
 	for i, w := range waiters {
-		var lease leased // stays zero if the delivery has ended
-		if at := slices.IndexFunc(held, func(l leased) bool { return l.Delivery == deliveries[i] }); at >= 0 {
+		var lease renewedLease // stays zero if the delivery has ended
+		if at := slices.IndexFunc(held, func(l renewedLease) bool { return l.Delivery == deliveries[i] }); at >= 0 {
 			lease = held[at]
 		}
 		w.deliveries = slices.DeleteFunc(w.deliveries, func(d Delivery) bool { return !slices.Contains(lease.Messages, d.MessageID) })

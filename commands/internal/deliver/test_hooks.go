@@ -72,7 +72,7 @@ func (dl *Probe) HoldClaims() (release func()) {
 func (dl *Probe) Took(queue eventstore.ChannelID) time.Duration {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
-	return dl.dispatchers[queue].full.Took
+	return dl.dispatchers[queue].fullScanPacer.Took
 }
 
 // SkipFullScans suppresses a queue's periodic full scans, which would make a test depend on timing. While the queue's
@@ -82,7 +82,7 @@ func (dl *Probe) SkipFullScans(queue eventstore.ChannelID) bool {
 	defer dl.mu.Unlock()
 	d := dl.dispatchers[queue]
 	if !d.running {
-		d.full.Ran(time.Now().Add(-time.Hour))
+		d.fullScanPacer.Ran(time.Now().Add(-time.Hour))
 	}
 	return !d.running
 }

@@ -14,22 +14,22 @@ import (
 // waiter is a pending poll. The Deliverer's mu guards its fields, except that while claiming is set, the dispatcher has
 // exclusive use of want, deliveries, excess and ends.
 type waiter struct {
-	req        PollRequest
-	ack        *ackJob // acks to commit with the first delivery attempt, after which this waiter completes
-	priority   int     // higher priorities are served first
-	deadline   time.Time
-	want       int // how many messages the current delivery query asks for; at most req.Max
-	deliveries []Delivery
-	excess     []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
-	leaseEnd   time.Time            // end of the lease, by this broker's clock
-	err        error                // error of the last attempt
-	claiming   bool                 // a query is leasing messages for this waiter right now
-	unwanted   bool                 // the consumer's prefetch window closed while messages were being leased for it
-	tried      bool                 // at least one attempt was made
-	left       bool                 // the waiter has been removed from the dispatcher
-	completed  bool                 // the waiter has its result
-	done       chan struct{}        // closed when the waiter has its result
-	newError   chan struct{}        // for consumers: signals that err is a new temporary error
+	req          PollRequest
+	ack          *ackJob // acks to commit with the first delivery attempt, after which this waiter completes
+	priority     int     // higher priorities are served first
+	deadline     time.Time
+	want         int // how many messages the current delivery query asks for; at most req.Max
+	deliveries   []Delivery
+	excess       []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
+	leaseEnd     time.Time            // end of the lease, by this broker's clock
+	err          error                // error of the last attempt
+	claiming     bool                 // a query is leasing messages for this waiter right now
+	windowClosed bool                 // the consumer's prefetch window closed while messages were being leased for it
+	tried        bool                 // at least one attempt was made
+	removed      bool                 // the waiter has been removed from the dispatcher
+	completed    bool                 // the waiter has its result
+	done         chan struct{}        // closed when the waiter has its result
+	newError     chan struct{}        // for consumers: signals that err is a new temporary error
 }
 
 func newWaiter(req PollRequest, deadline time.Time) *waiter {
@@ -155,7 +155,7 @@ func (d *dispatcher) dismiss(w *waiter) bool {
 
 // abandon removes a waiter whose caller went away, and releases its messages.
 func (d *dispatcher) abandon(w *waiter) {
-	d.deliverer.giveBack(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
+	d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
 }
 
 // withdraw removes a waiting consumer, and returns any messages already leased to it. If a delivery query for it is
@@ -177,7 +177,7 @@ func (d *dispatcher) resize(w *waiter, most int, lease time.Duration) (out bool)
 	defer d.deliverer.mu.Unlock()
 	switch {
 	case w.completed || w.claiming:
-		w.unwanted = most <= 0
+		w.windowClosed = most <= 0
 	case most > 0:
 		w.req.Max, w.req.Lease = most, lease
 	default:
@@ -194,9 +194,9 @@ func (d *dispatcher) lastError(w *waiter) error {
 	return w.err
 }
 
-// note records an attempt's error on a waiter that keeps waiting. A consumer is signalled if the error code has
+// recordError records an attempt's error on a waiter that keeps waiting. A consumer is signalled if the error code has
 // changed.
-func (w *waiter) note(err error) {
+func (w *waiter) recordError(err error) {
 	if w.newError != nil && err != nil && !sameCode(err, w.err) {
 		select {
 		case w.newError <- struct{}{}:
@@ -214,7 +214,7 @@ func (d *dispatcher) drop(w *waiter) {
 }
 
 func (d *dispatcher) remove(w *waiter) {
-	w.left = true
+	w.removed = true
 	if i := slices.Index(d.waiters, w); i >= 0 {
 		d.waiters = slices.Delete(d.waiters, i, i+1)
 	}

@@ -19,9 +19,9 @@ var macros = map[string]string{
 	"@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *",
 }
 
-// fullSteps lists, for each of the six cron fields, the step that equals the field's whole range and the single value
+// fullRangeSteps lists, for each of the six cron fields, the step that equals the field's whole range and the single value
 // that this step matches. For example, */60 in the minute field means minute 0.
-var fullSteps = []struct{ step, value string }{{"60", "0"}, {"60", "0"}, {"24", "0"}, {}, {"12", "1"}, {}}
+var fullRangeSteps = []struct{ step, value string }{{"60", "0"}, {"60", "0"}, {"24", "0"}, {}, {"12", "1"}, {}}
 
 // fieldsOf splits an expression. A space after a comma does not begin a field.
 func fieldsOf(text string) []string {
@@ -38,15 +38,15 @@ func parseCron(text string) (cron.Schedule, error) {
 		return nil, errors.New("has a time zone: give it as zone")
 	case len(fields) > 0 && fields[0][0] == '@':
 		return nil, errors.New("must be @hourly, @daily, @weekly, @monthly, @yearly, or fields such as */5 * * * *")
-	case len(fields) > len(fullSteps):
+	case len(fields) > len(fullRangeSteps):
 		return nil, errors.New("has more than six fields: leave out the year or command")
-	case len(fields) < len(fullSteps)-1:
+	case len(fields) < len(fullRangeSteps)-1:
 		if at, err := parser.Parse(text); err == nil { // try the text as written, since a trailing comma may end a field
 			return at, nil
 		}
 		return nil, errors.New("must have " + cronFields)
 	}
-	for i, full := range fullSteps[len(fullSteps)-len(fields):] {
+	for i, full := range fullRangeSteps[len(fullRangeSteps)-len(fields):] {
 		if full.step != "" && (fields[i] == "*/"+full.step || fields[i] == full.value+"/"+full.step) {
 			fields[i] = full.value
 		}

@@ -13,8 +13,8 @@ import (
 
 // Timetable is a cron expression in a time zone.
 type Timetable struct {
-	of   cron.Schedule
-	zone *time.Location
+	schedule cron.Schedule
+	zone     *time.Location
 }
 
 // Check parses the cron expression and time zone of a declaration. The result is valid only if it adds no fault.
@@ -35,7 +35,7 @@ func Parse(expression, zone string) (Timetable, error) {
 
 func parse(f *check.Faults, expression, zone string) (t Timetable) {
 	var err error
-	if t.of, err = parseCron(expression); err != nil {
+	if t.schedule, err = parseCron(expression); err != nil {
 		f.Invalid(-1, "cron", "%v", err)
 	}
 	if t.zone, err = literal.Zone(zone); err != nil {
@@ -74,15 +74,15 @@ func (t Timetable) Next(after time.Time) time.Time {
 func (t Timetable) untilChange(from time.Time) time.Time {
 	changed, _ := from.ZoneBounds()
 	offset, before := offsetAt(from), offsetAt(changed.Add(-time.Second))
-	run, settled := t.first(from, offset), changed.Add((offset - before).Abs())
+	run, settled := t.firstRun(from, offset), changed.Add((offset - before).Abs())
 	switch {
 	case changed.IsZero() || run.IsZero() || !from.Before(settled):
 	case offset > before:
-		if skipped := t.first(from, before); skipped.Before(settled) && skipped.Before(run) {
+		if skipped := t.firstRun(from, before); skipped.Before(settled) && skipped.Before(run) {
 			return skipped
 		}
 	case run.Before(settled) && !t.hourly(run.UTC().Add(offset)):
-		return t.first(settled, offset)
+		return t.firstRun(settled, offset)
 	}
 	return run
 }
@@ -92,9 +92,9 @@ func offsetAt(at time.Time) time.Duration {
 	return time.Duration(seconds) * time.Second
 }
 
-// first returns the first run at or after from on a clock with a fixed offset.
-func (t Timetable) first(from time.Time, offset time.Duration) time.Time {
-	wall := t.of.Next(from.UTC().Add(offset - time.Second))
+// firstRun returns the first run at or after from on a clock with a fixed offset.
+func (t Timetable) firstRun(from time.Time, offset time.Duration) time.Time {
+	wall := t.schedule.Next(from.UTC().Add(offset - time.Second))
 	if wall.IsZero() {
 		return wall
 	}
@@ -104,7 +104,7 @@ func (t Timetable) first(from time.Time, offset time.Duration) time.Time {
 // hourly reports whether a run, given as wall time in UTC, recurs in every hour of its day.
 func (t Timetable) hourly(wall time.Time) bool {
 	for hour := range 24 {
-		if at := wall.Add(time.Duration(hour-wall.Hour()) * time.Hour); !t.first(at, 0).Equal(at) {
+		if at := wall.Add(time.Duration(hour-wall.Hour()) * time.Hour); !t.firstRun(at, 0).Equal(at) {
 			return false
 		}
 	}

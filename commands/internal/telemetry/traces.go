@@ -65,7 +65,7 @@ func StartPublish(ctx context.Context, t *Traces, channel string, headers []*jso
 	for _, h := range untraced {
 		*h = t.withPublisher(ctx, *h)
 	}
-	return ctx, func(err error) { end(span, err) }
+	return ctx, func(err error) { endSpan(span, err) }
 }
 
 // Receive makes a span for messages that a consumer got. began is when it asked for them.
@@ -97,7 +97,7 @@ func (t *Traces) Settle(ctx context.Context, operation, channel string, began ti
 		return
 	}
 	_, span := t.start(ctx, operation, "settle", trace.SpanKindClient, channel, began, t.forget(receipts), len(receipts))
-	end(span, err)
+	endSpan(span, err)
 }
 
 func (t *Traces) start(
@@ -113,8 +113,8 @@ func (t *Traces) start(
 		))
 }
 
-// end ends a span. For an error, it records only the code.
-func end(span trace.Span, err error) {
+// endSpan ends a span. For an error, it records only the code.
+func endSpan(span trace.Span, err error) {
 	if err != nil {
 		code := "internal"
 		if refused, ok := errors.AsType[*eventstore.Error](err); ok {

@@ -14,8 +14,8 @@ import (
 
 // Tracker counts the long polls and subscriptions of this broker by channel.
 type Tracker struct {
-	env         *core.Env
-	interrupted bool // the last report failed; only ReportService uses it
+	env              *core.Env
+	lastReportFailed bool // the last report failed; only ReportService uses it
 
 	mu     sync.Mutex
 	counts map[string]int
@@ -31,8 +31,8 @@ func (w *Tracker) Add(channel string, n int) {
 	w.counts[channel] += n
 }
 
-// take returns the channels on which anybody has waited since the last call.
-func (w *Tracker) take() []string {
+// takeUsedChannels returns the channels on which anybody has waited since the last call.
+func (w *Tracker) takeUsedChannels() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	channels := slices.Collect(maps.Keys(w.counts))
@@ -46,8 +46,8 @@ select leat_core.report_service($1, $2, $3)`
 // ReportService sends a heartbeat that shows that this broker can serve clients. It uses the same pool as client
 // requests, so an exhausted pool counts as an outage.
 func (w *Tracker) ReportService(ctx context.Context) error {
-	err := stmt.Run(ctx, w.env.Pool, stmt.NoRow(AsyncSQL), stmt.NoRow(reportServiceSQL, w.env.Notifier.Broker(), w.take(), w.interrupted))
-	w.interrupted = err != nil
+	err := stmt.Run(ctx, w.env.Pool, stmt.NoRow(AsyncSQL), stmt.NoRow(reportServiceSQL, w.env.Notifier.Broker(), w.takeUsedChannels(), w.lastReportFailed))
+	w.lastReportFailed = err != nil
 	return err
 }
 

@@ -20,7 +20,7 @@ type Family struct {
 func Of(id domain.MessageID, events []*wire.Event) *Family {
 	relatives := map[domain.MessageID][]domain.MessageID{}
 	for _, e := range events {
-		eachTie(e, func(a, b domain.MessageID) {
+		eachRelatedPair(e, func(a, b domain.MessageID) {
 			if a > 0 && b > 0 {
 				relatives[a], relatives[b] = append(relatives[a], b), append(relatives[b], a)
 			}
@@ -34,7 +34,7 @@ func Of(id domain.MessageID, events []*wire.Event) *Family {
 	}
 	placed := map[domain.MessageID]bool{}
 	for _, e := range events {
-		for _, id := range named(e) {
+		for _, id := range referencedIDs(e) {
 			if f.members[id] && !placed[id] {
 				placed[id], f.channels[e.Channel] = true, append(f.channels[e.Channel], id)
 			}
@@ -46,8 +46,8 @@ func Of(id domain.MessageID, events []*wire.Event) *Family {
 // Has reports whether a message is in the family.
 func (f *Family) Has(id domain.MessageID) bool { return f.members[id] }
 
-// eachTie visits the pairs of messages that an event relates.
-func eachTie(e *wire.Event, tie func(a, b domain.MessageID)) {
+// eachRelatedPair visits the pairs of messages that an event relates.
+func eachRelatedPair(e *wire.Event, tie func(a, b domain.MessageID)) {
 	var data struct {
 		Corrects        domain.MessageID `json:"corrects"`
 		CorrectedOrigin domain.MessageID `json:"correctedOrigin"`
@@ -66,7 +66,7 @@ func eachTie(e *wire.Event, tie func(a, b domain.MessageID)) {
 	}
 }
 
-func named(e *wire.Event) []domain.MessageID {
+func referencedIDs(e *wire.Event) []domain.MessageID {
 	if e.Kind == "message.published" {
 		return []domain.MessageID{domain.MessageID(e.Position)}
 	}
@@ -79,7 +79,7 @@ func (f *Family) Concerns(e *wire.Event) bool {
 	if e.Kind == "channel.declared" || e.Kind == "channel.altered" {
 		return len(here) > 0
 	}
-	return slices.ContainsFunc(named(e), func(id domain.MessageID) bool { return f.members[id] }) ||
+	return slices.ContainsFunc(referencedIDs(e), func(id domain.MessageID) bool { return f.members[id] }) ||
 		slices.ContainsFunc(e.Ranges, func(r [2]domain.MessageID) bool { // an ID range covers only messages of the event's own channel
 			return slices.ContainsFunc(here, func(id domain.MessageID) bool { return r[0] <= id && id <= r[1] })
 		})

@@ -27,19 +27,19 @@ type Resealed struct {
 func (r *Rewrite) Allowed() bool { return r.Field != FieldNames[Payload] || r.Now == domain.Digest{} }
 
 type rewriteKey struct {
-	position domain.Position
-	field    string
-	now      domain.Digest
+	position      domain.Position
+	field         string
+	currentDigest domain.Digest
 }
 
 func (s *Segment) index(r Rewrite) {
 	if s.rewrites == nil {
-		s.rewrites, s.recorded = map[rewriteKey]Claim{}, map[eventField]domain.Position{}
+		s.rewrites, s.resealedAt = map[rewriteKey]Claim{}, map[eventField]domain.Position{}
 	}
 	key := rewriteKey{r.Position, r.Field, r.Now}
 	if _, known := s.rewrites[key]; !known && r.Allowed() {
 		at := eventField{r.Position, r.Field}
-		s.rewrites[key], s.recorded[at] = Claim{Rewrite: r, After: s.recorded[at]}, r.Event
+		s.rewrites[key], s.resealedAt[at] = Claim{Rewrite: r, After: s.resealedAt[at]}, r.Event
 	}
 }
 

@@ -35,12 +35,12 @@ type Stored struct {
 type Segment struct {
 	Stored
 
-	runs     []run // position ranges of the segment's events that are still in the log
-	salts    salts
-	nodes    map[int64]tlog.Hash // subtree hashes by tlog.StoredHashIndex; loaded lazily
-	rewrites map[rewriteKey]Claim
-	recorded map[eventField]domain.Position // the latest log.resealed event for each field that an erasure rewrote
-	buffer   []byte
+	runs       []run // position ranges of the segment's events that are still in the log
+	salts      salts
+	nodes      map[int64]tlog.Hash // subtree hashes by tlog.StoredHashIndex; loaded lazily
+	rewrites   map[rewriteKey]Claim
+	resealedAt map[eventField]domain.Position // the latest log.resealed event for each field that an erasure rewrote
+	buffer     []byte
 
 	// State accumulated by calls of Hash.
 	leaves       []leaf // the hashed leaves, in log order

@@ -19,7 +19,7 @@ type Claim struct {
 	After   domain.Position // the log.resealed event of the field's previous rewrite, if known
 	Partial bool            // only part of the old value was removed, so the erasure alone does not determine the new one
 
-	possible bool
+	looksErased bool
 }
 
 // Claims returns the field changes, attributed to erasures but not yet verified, that have led to an event's current
@@ -27,7 +27,7 @@ type Claim struct {
 func (s *Segment) Claims(e *wire.Event, c *Commitments) (claims []Claim) {
 	for field := 0; field < FieldCount && s.rewrites != nil; field++ {
 		if claim, found := s.rewrites[rewriteKey{e.Position, FieldNames[field], c[field]}]; found {
-			claim.Index, claim.Marker, claim.Partial, claim.possible = field, markerOf(e), field == Data && len(e.Data) > 0, looksErased(e, field)
+			claim.Index, claim.Marker, claim.Partial, claim.looksErased = field, markerOf(e), field == Data && len(e.Data) > 0, looksErased(e, field)
 			claims = append(claims, claim)
 		}
 	}
@@ -36,7 +36,7 @@ func (s *Segment) Claims(e *wire.Event, c *Commitments) (claims []Claim) {
 
 // Check returns an error if the rewritten field holds a value that no erasure could have written.
 func (c *Claim) Check() error {
-	if c.possible {
+	if c.looksErased {
 		return nil
 	}
 	return fmt.Errorf("the %s of event %d was replaced by a value that no erasure produces", c.Field, c.Position)

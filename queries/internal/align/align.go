@@ -22,7 +22,7 @@ import (
 const (
 	alignPage                       = 5000 // bounds the messages that one request examines
 	maxPartitions                   = 64
-	nothing       eventstore.Offset = -1
+	noOffset      eventstore.Offset = -1
 )
 
 // Result is the outcome of comparing a replication point with its read model: the response for the client, the offset
@@ -93,7 +93,7 @@ func (a *aligner) row(n int) domain.StoredOffset {
 	if i := slices.IndexFunc(a.request.Offsets, func(row domain.StoredOffset) bool { return row.Partition == n }); i >= 0 {
 		return a.request.Offsets[i]
 	}
-	return domain.StoredOffset{Partition: n, Offset: nothing}
+	return domain.StoredOffset{Partition: n, Offset: noOffset}
 }
 
 // wasRead reports whether a projector has ever read the partition into this read model.
@@ -153,11 +153,11 @@ func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error
 	if err != nil {
 		return result, err
 	}
-	if found.Missing != nothing {
+	if found.Missing != noOffset {
 		return a.rewind(found), nil
 	}
 	for _, partition := range due {
-		row := a.searched(partition, gaps[partition], found)
+		row := a.searchProgressRow(partition, gaps[partition], found)
 		if !found.more {
 			row.MessageID = eventstore.MessageID(len(a.Cursors))
 		}
@@ -169,8 +169,8 @@ func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error
 	return result, nil
 }
 
-// searched returns the row that records how far a partition was searched without finding a missing message.
-func (a *aligner) searched(partition int, g gap, found searchResult) domain.StoredOffset {
+// searchProgressRow returns the row that records how far a partition was searched without finding a missing message.
+func (a *aligner) searchProgressRow(partition int, g gap, found searchResult) domain.StoredOffset {
 	row := a.row(checkRow(partition))
 	row.Offset = min(g.high, max(g.low, found.reached)) - 1
 	return row
@@ -213,17 +213,17 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 	switch {
 	case err != nil:
 		return result, err
-	case found.Missing != nothing:
+	case found.Missing != noOffset:
 		return mismatch("The read model has offset %d but lacks offset %d, so it cannot change from %d to %d partitions yet. "+
 			"Recreate point %s with %[3]d, and let a single projector catch up first.", newest.Offset, found.Missing, before, now, a.point), nil
 	case found.more:
 		for partition, g := range gaps {
-			result.Store = append(result.Store, a.searched(partition, g, found))
+			result.Store = append(result.Store, a.searchProgressRow(partition, g, found))
 		}
 		return result, nil
 	}
 	for _, n := range result.Lock {
-		row := domain.StoredOffset{Partition: n, Offset: nothing}
+		row := domain.StoredOffset{Partition: n, Offset: noOffset}
 		if n >= 0 && n < now {
 			row.Offset, row.MessageID = newest.Offset, newest.MessageID
 		} else if n < 0 && n >= -now {
@@ -240,7 +240,7 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 // newest returns the row with the highest applied offset.
 func (a *aligner) newest() domain.StoredOffset {
 	if len(a.applied) == 0 {
-		return domain.StoredOffset{Offset: nothing}
+		return domain.StoredOffset{Offset: noOffset}
 	}
 	return slices.MaxFunc(a.applied, func(x, y domain.StoredOffset) int { return cmp.Compare(x.Offset, y.Offset) })
 }
@@ -278,7 +278,7 @@ func checkAlignRequest(r domain.AlignRequest) error {
 	const maxOffset = 1 << 62
 	badNumber := func(n int) bool { return n < -maxPartitions || n >= maxPartitions }
 	badRow := func(row domain.StoredOffset) bool {
-		return badNumber(row.Partition) || row.Offset < nothing || row.Offset > maxOffset || row.MessageID < 0 ||
+		return badNumber(row.Partition) || row.Offset < noOffset || row.Offset > maxOffset || row.MessageID < 0 ||
 			row.Partition < 0 && row.MessageID > maxPartitions
 	}
 	switch {

@@ -109,7 +109,7 @@ func (a *aligner) search(ctx context.Context, gaps []gap) (searchResult, error) 
 		}
 	}
 	if all.low >= all.high {
-		return searchResult{Missing: nothing}, nil
+		return searchResult{Missing: noOffset}, nil
 	}
 	end := min(all.high, all.low+alignPage)
 	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)

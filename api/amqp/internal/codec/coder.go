@@ -7,9 +7,9 @@ import (
 )
 
 var (
-	errShort = errors.New("the frame ends within a field")
-	errLong  = errors.New("a text is longer than its length can say")
-	errRest  = errors.New("the frame goes on after the last field")
+	errShort         = errors.New("the frame ends within a field")
+	errLong          = errors.New("a text is longer than its length can say")
+	errTrailingBytes = errors.New("the frame goes on after the last field")
 )
 
 // coder reads or writes fields, one after another. After the first error, it does nothing more.

@@ -17,9 +17,9 @@ const (
 )
 
 const (
-	frameEnd    = 0xCE
-	frameHead   = 7
-	frameAround = frameHead + 1 // frame overhead in bytes: header and end marker
+	frameEnd        = 0xCE
+	frameHeaderSize = 7
+	frameOverhead   = frameHeaderSize + 1 // frame overhead in bytes: header and end marker
 )
 
 // Frame is a frame that was read.
@@ -60,7 +60,7 @@ func (r *Reader) Next() (f Frame, err error) {
 				return f, &FrameError{"a frame does not end where its size says"}
 			}
 			r.begin += size
-			return Frame{have[0], binary.BigEndian.Uint16(have[1:]), have[frameHead : size-1]}, nil
+			return Frame{have[0], binary.BigEndian.Uint16(have[1:]), have[frameHeaderSize : size-1]}, nil
 		}
 		if err := r.fill(size); err != nil {
 			return f, err
@@ -90,10 +90,10 @@ func (r *Reader) ReadOnce() {
 // size returns the size of the next frame, or 0 if its head is not there yet.
 func (r *Reader) size() (int, error) {
 	have := r.buffer[r.begin:r.end]
-	if len(have) < frameHead {
+	if len(have) < frameHeaderSize {
 		return 0, nil
 	}
-	size := int64(binary.BigEndian.Uint32(have[3:])) + frameAround
+	size := int64(binary.BigEndian.Uint32(have[3:])) + frameOverhead
 	if size > int64(r.FrameMax) {
 		return 0, &FrameError{fmt.Sprintf("a frame has %d bytes, more than %d", size, r.FrameMax)}
 	}
@@ -136,21 +136,21 @@ func (r *Reader) replace(buffer, rest []byte) {
 // Close returns the buffer to the pool.
 func (r *Reader) Close() { r.replace(nil, nil) }
 
-func begin(b []byte, kind uint8, channel uint16) []byte {
+func beginFrame(b []byte, kind uint8, channel uint16) []byte {
 	b = binary.BigEndian.AppendUint16(append(b, kind), channel)
 	return append(b, 0, 0, 0, 0)
 }
 
-// end completes the frame that starts at b[place], by filling in its size and appending the frame-end byte.
-func end(b []byte, place int) []byte {
-	binary.BigEndian.PutUint32(b[place+3:], uint32(len(b)-place-frameHead))
+// endFrame completes the frame that starts at b[place], by filling in its size and appending the frame-end byte.
+func endFrame(b []byte, place int) []byte {
+	binary.BigEndian.PutUint32(b[place+3:], uint32(len(b)-place-frameHeaderSize))
 	return append(b, frameEnd)
 }
 
 // AppendMethod appends the frame of a method.
 func AppendMethod(b []byte, channel uint16, m Method) ([]byte, error) {
 	place := len(b)
-	c := coder{data: begin(b, FrameMethod, channel), writing: true}
+	c := coder{data: beginFrame(b, FrameMethod, channel), writing: true}
 	id := idOf[reflect.TypeOf(m).Elem()]
 	c.short(&id.Class)
 	c.short(&id.Method)
@@ -158,7 +158,7 @@ func AppendMethod(b []byte, channel uint16, m Method) ([]byte, error) {
 	if c.err != nil {
 		return b[:place], c.err
 	}
-	return end(c.data, place), nil
+	return endFrame(c.data, place), nil
 }
 
 const basicClass = 60
@@ -166,15 +166,15 @@ const basicClass = 60
 // AppendContent appends the frames of the properties and the body of a message.
 func AppendContent(b []byte, channel uint16, properties, body []byte, frameMax int) []byte {
 	place := len(b)
-	b = begin(b, FrameHeader, channel)
+	b = beginFrame(b, FrameHeader, channel)
 	b = binary.BigEndian.AppendUint16(b, basicClass)
 	b = append(b, 0, 0)
 	b = binary.BigEndian.AppendUint64(b, uint64(len(body)))
-	b = end(append(b, properties...), place)
+	b = endFrame(append(b, properties...), place)
 	for len(body) > 0 {
-		part := body[:min(len(body), frameMax-frameAround)]
+		part := body[:min(len(body), frameMax-frameOverhead)]
 		place = len(b)
-		b = end(append(begin(b, FrameBody, channel), part...), place)
+		b = endFrame(append(beginFrame(b, FrameBody, channel), part...), place)
 		body = body[len(part):]
 	}
 	return b

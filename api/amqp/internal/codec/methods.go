@@ -311,7 +311,7 @@ func Read(payload []byte, reuse Method) (Method, error) {
 	c := coder{data: payload[4:]}
 	c.method(reuse)
 	if c.err == nil && len(c.data) > 0 {
-		c.err = errRest
+		c.err = errTrailingBytes
 	}
 	return reuse, c.err
 }

@@ -66,7 +66,7 @@ func ReadProperties(list []byte) (p Properties, err error) {
 		return has
 	})
 	if c.err == nil && (flags != 0 || len(c.data) > 0) {
-		c.err = errRest
+		c.err = errTrailingBytes
 	}
 	p.Empty = present &^ p.Flags()
 	return p, c.err

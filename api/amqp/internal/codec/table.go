@@ -54,20 +54,20 @@ const (
 )
 
 var (
-	errDeep  = errors.New("a table has more than 32 levels")
-	errArray = errors.New("an array has more than 8192 values")
+	errTooDeep      = errors.New("a table has more than 32 levels")
+	errArrayTooLong = errors.New("an array has more than 8192 values")
 )
 
 func (c *coder) table(v *Table) {
 	if c.writing {
-		c.sized(func() { c.writeFields(*v) })
+		c.writeLengthPrefixed(func() { c.writeFields(*v) })
 	} else {
 		*v = c.readTable(maxDepth)
 	}
 }
 
-// sized prefixes the output of write with its length.
-func (c *coder) sized(write func()) {
+// writeLengthPrefixed prefixes the output of write with its length.
+func (c *coder) writeLengthPrefixed(write func()) {
 	c.long(new(uint32))
 	begin := len(c.data)
 	write()
@@ -83,9 +83,9 @@ func (c *coder) writeFields(t Table) {
 
 func (c *coder) readTable(depth int) (t Table) {
 	if depth == 0 {
-		c.fail(errDeep)
+		c.fail(errTooDeep)
 	}
-	c.within(func() { t = append(t, c.readField(depth)) })
+	c.readLengthPrefixed(func() { t = append(t, c.readField(depth)) })
 	return t
 }
 
@@ -95,8 +95,8 @@ func (c *coder) readField(depth int) (f Field) {
 	return f
 }
 
-// within reads a length prefix, and calls entry until that many bytes are consumed.
-func (c *coder) within(entry func()) {
+// readLengthPrefixed reads a length prefix, and calls entry until that many bytes are consumed.
+func (c *coder) readLengthPrefixed(entry func()) {
 	var size uint32
 	c.long(&size)
 	all := c.take(int(size))
@@ -116,12 +116,12 @@ func (c *coder) fail(err error) {
 
 func (c *coder) readArray(depth int) any {
 	if depth == 0 {
-		c.fail(errDeep)
+		c.fail(errTooDeep)
 	}
 	array := []any{}
-	c.within(func() {
+	c.readLengthPrefixed(func() {
 		if len(array) == maxArray {
-			c.fail(errArray)
+			c.fail(errArrayTooLong)
 			return
 		}
 		array = append(array, c.readValue(depth))
@@ -249,7 +249,7 @@ func (c *coder) writeValue(value any) { //nolint:cyclop // one case for each typ
 		c.longstr(new(string(v)))
 	case []any:
 		kind('A')
-		c.sized(func() {
+		c.writeLengthPrefixed(func() {
 			for _, one := range v {
 				c.writeValue(one)
 			}

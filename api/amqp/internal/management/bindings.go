@@ -57,7 +57,7 @@ func (c *call) selectBindings() ([]rabbitmq.Binding, error) {
 			key != "" && !hasKey(b, key)
 	})
 	if key != "" && len(list) == 0 {
-		return nil, missing(key)
+		return nil, notFoundError(key)
 	}
 	return list, nil
 }

@@ -77,7 +77,7 @@ func (c *call) closeConnection() (any, error) {
 			return nil, nil
 		}
 	}
-	return nil, missing(c.name)
+	return nil, notFoundError(c.name)
 }
 
 func (c *call) consumers() (any, error) { return c.list(c.consumersOf(""), "consumer_tag") }
@@ -119,7 +119,7 @@ func (c *call) overview() (any, error) {
 	return object{
 		"product_name": "Leat", "product_version": c.Version, "rabbitmq_version": c.Compatible, "management_version": c.Compatible,
 		"exchange_types": exchangeTypes(), "listeners": c.listeners(), "disable_stats": false,
-		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.stats(), "queue_totals": sum.into(object{}),
+		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.stats(), "queue_totals": sum.writeTo(object{}),
 		"object_totals": object{
 			"queues": len(queues), "exchanges": len(allExchanges(d)), "consumers": sum.consumers, "connections": len(connections), "channels": channels,
 		},
@@ -180,7 +180,7 @@ func (c *call) health() (any, error) {
 		}
 	case "", "alarms", "local-alarms", "virtual-hosts", "is-in-service", "ready-to-serve-clients":
 		if c.Readiness == nil {
-			return nil, missing("health check")
+			return nil, notFoundError("health check")
 		}
 		for _, check := range slices.Backward(c.Readiness.Ready(c.r.Context())) {
 			if !check.OK {
@@ -188,7 +188,7 @@ func (c *call) health() (any, error) {
 			}
 		}
 	default:
-		return nil, missing(c.path("check"))
+		return nil, notFoundError(c.path("check"))
 	}
 	if reason != "" {
 		c.status = http.StatusServiceUnavailable

@@ -59,7 +59,7 @@ func (c *call) decode(request any) error {
 	return nil
 }
 
-func (c *call) how() commands.ConfigureRequest {
+func (c *call) configureRequest() commands.ConfigureRequest {
 	return commands.ConfigureRequest{Reader: c.Queries, Actor: c.actor(), Force: c.r.URL.Query().Get("force") == "true"}
 }
 
@@ -70,7 +70,7 @@ func (c *call) refresh() { _ = c.Access.Refresh(c.r.Context()) } // Refresh logs
 // transaction.
 func (c *call) amend(edit func(current spec.Configuration) (spec.Configuration, error)) error {
 	defer c.refresh()
-	return c.Commands.Amend(c.r.Context(), c.how(), edit)
+	return c.Commands.Amend(c.r.Context(), c.configureRequest(), edit)
 }
 
 // amendVHost decodes the request body, and then applies edit to the virtual host named in the URL path.
@@ -87,7 +87,7 @@ func (c *call) amendVHost(request any, edit func(v *spec.VHostSpec) error) error
 
 func (c *call) deleteVHost() (any, error) {
 	defer c.refresh()
-	if err := c.Commands.DeleteVHost(c.r.Context(), c.how(), c.vhost); err != nil {
+	if err := c.Commands.DeleteVHost(c.r.Context(), c.configureRequest(), c.vhost); err != nil {
 		return nil, err
 	}
 	var closing sync.WaitGroup
@@ -99,7 +99,7 @@ func (c *call) deleteVHost() (any, error) {
 	closing.Wait()
 	// Delete the virtual host a second time: its connections were still open during the first deletion, and may have
 	// declared something since.
-	err := c.Commands.DeleteVHost(c.r.Context(), c.how(), c.vhost)
+	err := c.Commands.DeleteVHost(c.r.Context(), c.configureRequest(), c.vhost)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.NotFound}) {
 		err = nil
 	}
@@ -149,7 +149,7 @@ func (c *call) deletePermission() (any, error) {
 
 func remove[T any](from map[string]T, name string) error {
 	if _, ok := from[name]; !ok {
-		return missing(name)
+		return notFoundError(name)
 	}
 	delete(from, name)
 	return nil

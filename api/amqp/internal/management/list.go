@@ -17,9 +17,9 @@ const maxPageSize = 500
 // the one item that has this name in the field given by key.
 func (c *call) list(items []object, key string) (any, error) {
 	if c.name != "" {
-		i := slices.IndexFunc(items, func(o object) bool { return cmp.Or(text(o[key]), "amq.default") == c.name })
+		i := slices.IndexFunc(items, func(o object) bool { return cmp.Or(asString(o[key]), "amq.default") == c.name })
 		if i < 0 {
-			return nil, missing(c.name)
+			return nil, notFoundError(c.name)
 		}
 		return c.columns(items[i : i+1])[0], nil
 	}
@@ -28,7 +28,7 @@ func (c *call) list(items []object, key string) (any, error) {
 		by := query.Get("sort")
 		x, _ := a[by].(int64)
 		y, _ := b[by].(int64)
-		order := func(key string) int { return cmp.Compare(text(a[key]), text(b[key])) }
+		order := func(key string) int { return cmp.Compare(asString(a[key]), asString(b[key])) }
 		return cmp.Or(cmp.Compare(x, y), order(by), order("vhost"), order(key))
 	})
 	if query.Get("sort_reverse") == "true" {
@@ -40,7 +40,7 @@ func (c *call) list(items []object, key string) (any, error) {
 	return c.columns(items), nil
 }
 
-func text(value any) string {
+func asString(value any) string {
 	s, _ := value.(string)
 	return s
 }
@@ -61,7 +61,7 @@ func (c *call) page(items []object, key string) (any, error) {
 	if err != nil {
 		return nil, invalid("name %v.", err)
 	}
-	items = slices.DeleteFunc(items, func(o object) bool { return c.r.Context().Err() != nil || !matches(text(o[key])) })
+	items = slices.DeleteFunc(items, func(o object) bool { return c.r.Context().Err() != nil || !matches(asString(o[key])) })
 	pages := (len(items) + size - 1) / size
 	if page > max(pages, 1) {
 		return nil, invalid("page is out of range: there are %d pages.", pages)

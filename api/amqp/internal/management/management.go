@@ -234,7 +234,7 @@ func withFields(fields any, o object) object {
 	return o
 }
 
-func missing(name string) error {
+func notFoundError(name string) error {
 	return eventstore.NewError(eventstore.NotFound, "There is no %.300q.", name)
 }
 

@@ -17,29 +17,31 @@ import (
 // counts holds the statistics of one or more queues.
 type counts struct {
 	ready, unacked, consumers int64
-	publish, deliver, ack     flow
+	publish, deliver, ack     countAndRate
 }
 
-// flow is a count of messages, and its recent rate per second.
-type flow struct {
+// countAndRate is a count of messages, and its recent rate per second.
+type countAndRate struct {
 	total int64
 	rate  float64
 }
 
-func (f flow) plus(g flow) flow { return flow{f.total + g.total, f.rate + g.rate} }
+func (f countAndRate) plus(g countAndRate) countAndRate {
+	return countAndRate{f.total + g.total, f.rate + g.rate}
+}
 
 func (n *counts) add(m counts) {
 	*n = counts{n.ready + m.ready, n.unacked + m.unacked, n.consumers + m.consumers, n.publish.plus(m.publish), n.deliver.plus(m.deliver), n.ack.plus(m.ack)}
 }
 
-func (n *counts) into(o object) object {
+func (n *counts) writeTo(o object) object {
 	o["messages"], o["messages_ready"], o["messages_unacknowledged"] = n.ready+n.unacked, n.ready, n.unacked
 	return o
 }
 
 func (n *counts) stats() object {
 	o := object{}
-	for name, f := range map[string]flow{"publish": n.publish, "deliver_get": n.deliver, "ack": n.ack} {
+	for name, f := range map[string]countAndRate{"publish": n.publish, "deliver_get": n.deliver, "ack": n.ack} {
 		o[name], o[name+"_details"] = f.total, object{"rate": f.rate}
 	}
 	return o
@@ -74,7 +76,7 @@ func (c *call) queues() (any, error) {
 	}
 	var items []object
 	for _, q := range list {
-		item := q.counts.into(object{"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.stats()})
+		item := q.counts.writeTo(object{"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.stats()})
 		if c.name != "" {
 			item["consumer_details"] = c.consumersOf(q.channel)
 		}
@@ -128,7 +130,7 @@ func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only
 	}
 	found, err := c.Commands.Resolve(ctx, rabbitmq.Address{VHost: c.vhost, Name: name})
 	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
-		err = missing(name) // the same error as for a queue hidden from the user
+		err = notFoundError(name) // the same error as for a queue hidden from the user
 	}
 	if err != nil {
 		return nil, "", err
@@ -142,7 +144,7 @@ func (c *call) readRates(channel string) (map[string]counts, error) {
 	now := time.Now()
 	list, span, err := c.Queries.Statistics(c.r.Context(), queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})
 	rates, seconds := map[string]counts{}, now.Sub(span.From).Seconds()
-	rate := func(n int64) flow { return flow{rate: float64(n) / seconds} }
+	rate := func(n int64) countAndRate { return countAndRate{rate: float64(n) / seconds} }
 	for _, s := range list {
 		rates[s.Channel] = counts{publish: rate(s.Published + s.Copied), deliver: rate(s.Delivered), ack: rate(s.Acked)}
 	}

@@ -27,11 +27,11 @@ func (c *call) change() Topology {
 	return c.Direct(context.WithoutCancel(c.r.Context()), c.identity, c.actor(), c.vhost)
 }
 
-// flag is a boolean, which rabbitmqadmin sends as text.
-type flag bool
+// lenientBool is a boolean, which rabbitmqadmin sends as text.
+type lenientBool bool
 
 // UnmarshalJSON implements json.Unmarshaler.
-func (f *flag) UnmarshalJSON(text []byte) error {
+func (f *lenientBool) UnmarshalJSON(text []byte) error {
 	switch string(text) {
 	case "true", `"true"`:
 		*f = true
@@ -73,8 +73,8 @@ func (c *call) exchange(parameter string) string {
 func (c *call) declare() (any, error) {
 	var r struct {
 		Type              string
-		Durable, Internal flag
-		AutoDelete        flag `json:"auto_delete"`
+		Durable, Internal lenientBool
+		AutoDelete        lenientBool `json:"auto_delete"`
 		Arguments         arguments
 	}
 	if err := c.decode(&r); err != nil {

@@ -51,7 +51,7 @@ func (c *call) topology(export bool) (d rabbitmq.Definitions, err error) {
 		d.Users = append(d.Users, rabbitmq.UserDefinition{Name: u.Name, Tags: tagsOf(u.Role)})
 	}
 	if c.vhost != "" && len(vhosts) == 0 {
-		return d, missing(c.vhost)
+		return d, notFoundError(c.vhost)
 	}
 	return d, nil
 }
@@ -126,7 +126,7 @@ func (c *call) vhosts() (any, error) {
 				sum.add(queues[i].counts)
 			}
 		}
-		items = append(items, withFields(v, sum.into(object{"description": "", "tags": []string{}, "tracing": false, "cluster_state": object{c.Node: "running"}})))
+		items = append(items, withFields(v, sum.writeTo(object{"description": "", "tags": []string{}, "tracing": false, "cluster_state": object{c.Node: "running"}})))
 	}
 	return c.list(items, "name")
 }
@@ -147,7 +147,7 @@ func (c *call) permissions() (any, error) {
 	}
 	if user := c.path("user"); user != "" {
 		if !slices.ContainsFunc(d.Users, func(u rabbitmq.UserDefinition) bool { return u.Name == user }) {
-			return nil, missing(user)
+			return nil, notFoundError(user)
 		}
 		d.Permissions = slices.DeleteFunc(d.Permissions, func(p rabbitmq.PermissionDefinition) bool { return p.User != user })
 	}

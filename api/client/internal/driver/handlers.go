@@ -25,7 +25,7 @@ func (j *job) consume(ctx context.Context) error {
 		return j.leat.Consume(ctx, j.Channel, config, j.handle)
 	}
 	return j.leat.ConsumeBatches(ctx, j.Channel, config, func(ctx context.Context, batch []api.Delivery) error {
-		say("batch", fields{"size": len(batch)})
+		emit("batch", fields{"size": len(batch)})
 		var results client.BatchError
 		for _, d := range batch {
 			results = append(results, j.handle(ctx, d))
@@ -41,7 +41,7 @@ func (j *job) subscribe(ctx context.Context) error {
 	}
 	handle := func(ctx context.Context, m client.Message) error {
 		err := j.handle(ctx, api.Delivery{MessageID: m.MessageID, RoutingKey: m.RoutingKey, Content: m.Content})
-		if err == nil && orderOf(m.Content).Do == "commit" {
+		if err == nil && instructionOf(m.Content).Do == "commit" {
 			err = j.leat.Commit(ctx, j.Channel, j.Point, m)
 		}
 		return err
@@ -50,7 +50,7 @@ func (j *job) subscribe(ctx context.Context) error {
 		return j.leat.Subscribe(ctx, j.Channel, config, handle)
 	}
 	return j.leat.SubscribeBatches(ctx, j.Channel, config, func(ctx context.Context, batch []client.Message) error {
-		say("batch", fields{"size": len(batch)})
+		emit("batch", fields{"size": len(batch)})
 		for _, m := range batch {
 			if err := handle(ctx, m); err != nil {
 				return err
@@ -60,15 +60,15 @@ func (j *job) subscribe(ctx context.Context) error {
 	})
 }
 
-// order holds the instructions that a test message's headers give its handler.
-type order struct {
+// instruction holds the instructions that a test message's headers give its handler.
+type instruction struct {
 	Do, Until, Gate, Business string
 	Explicit                  bool
 	Odd                       int
 	Error                     any
 }
 
-func orderOf(content api.Content) (o order) {
+func instructionOf(content api.Content) (o instruction) {
 	_ = json.Unmarshal(content.Headers, &o)
 	return o
 }
@@ -78,21 +78,21 @@ func (j *job) handle(ctx context.Context, d api.Delivery) error {
 	if err := client.Decode(d.Content, &value); err != nil {
 		return err
 	}
-	say("begin", fields{"id": d.MessageID, "key": d.RoutingKey, "attempt": d.Attempt})
-	o := orderOf(d.Content)
+	emit("begin", fields{"id": d.MessageID, "key": d.RoutingKey, "attempt": d.Attempt})
+	o := instructionOf(d.Content)
 	for _, err := os.Stat(o.Until); o.Until != "" && err != nil; _, err = os.Stat(o.Until) {
 		<-time.After(10 * time.Millisecond) // not in a select: this handler ignores the end of its context
 	}
-	if err := j.obey(ctx, d, o); err != nil {
+	if err := j.execute(ctx, d, o); err != nil {
 		return err
 	}
 	_, binary := value.([]byte)
 	text, err := json.Marshal(value)
-	say("end", fields{"id": d.MessageID, "key": d.RoutingKey, "raw": d.Bytes(), "binary": binary, "json": string(text)})
+	emit("end", fields{"id": d.MessageID, "key": d.RoutingKey, "raw": d.Bytes(), "binary": binary, "json": string(text)})
 	return err
 }
 
-func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
+func (j *job) execute(ctx context.Context, d api.Delivery, o instruction) error {
 	switch o.Do {
 	case "throw":
 		return client.WithClass("NoSuchOrder", errors.New("no order 7"))
@@ -103,7 +103,7 @@ func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
 			return client.Snooze(50 * time.Millisecond)
 		}
 	case "odd":
-		return odd[o.Odd%len(odd)]()
+		return unusualFailures[o.Odd%len(unusualFailures)]()
 	case "compose":
 		if o.Error != "overdue" || overdue.Add(1) <= 3 {
 			return compose(o.Error)
@@ -114,7 +114,7 @@ func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
 		<-time.After(300 * time.Millisecond)
 	case "hang":
 		<-ctx.Done()
-		say("cancelled", fields{"id": d.MessageID})
+		emit("cancelled", fields{"id": d.MessageID})
 		return ctx.Err()
 	case "reply":
 		return j.leat.Reply(ctx, d, api.Message{Payload: []byte("[" + string(d.Payload) + "]")})
@@ -152,7 +152,7 @@ func compose(shape any) error {
 	return errors.Join(members...)
 }
 
-var odd = []func() error{
+var unusualFailures = []func() error{
 	func() error { panic(struct{}{}) },
 	func() error { runtime.Goexit(); return nil },
 	func() error { return (*client.NackError)(nil) },
@@ -222,7 +222,7 @@ func (j *job) cause(ctx context.Context, id domain.MessageID) error {
 	for _, m := range flow.Messages {
 		ids = append(ids, m.MessageID)
 	}
-	say("flow", fields{"ids": ids})
+	emit("flow", fields{"ids": ids})
 	return err
 }
 

@@ -60,16 +60,16 @@ func run() (err error) {
 	return jobs[j.Do](ctx)
 }
 
-var saying sync.Mutex
+var outputMu sync.Mutex
 
-func say(event string, more fields) {
-	saying.Lock()
-	defer saying.Unlock()
+func emit(event string, more fields) {
+	outputMu.Lock()
+	defer outputMu.Unlock()
 	more["event"], more["at"] = event, float64(time.Now().UnixMicro())/1e6
 	_ = json.NewEncoder(os.Stdout).Encode(more)
 }
 
-func code(err error) string {
+func errorCode(err error) string {
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
 		return string(problem.Code)
 	}
@@ -89,14 +89,14 @@ func (j *job) publish(ctx context.Context) error {
 		}
 		m, err := client.Encode(values[given.Kind], given.ContentType)
 		if err != nil {
-			say("refused", fields{"n": n})
+			emit("refused", fields{"n": n})
 			continue
 		}
 		m.RoutingKey = given.Key
 		wait := publisher.PublishAsync(ctx, m)
 		calls.Go(func() {
 			_, err := wait()
-			say(map[bool]string{true: "stored", false: "refused"}[err == nil], fields{"n": n})
+			emit(map[bool]string{true: "stored", false: "refused"}[err == nil], fields{"n": n})
 		})
 	}
 	calls.Wait()
@@ -110,10 +110,10 @@ func (j *job) request(ctx context.Context) error {
 			m := api.Message{Payload: []byte(given.Value), Headers: []byte(`{"do":"reply"}`)}
 			reply, err := j.leat.Request(ctx, j.Channel, m, client.RequestConfig{Timeout: time.Duration(j.Timeout * float64(time.Second))})
 			if err != nil {
-				say("failed", fields{"n": n, "code": code(err)})
+				emit("failed", fields{"n": n, "code": errorCode(err)})
 				return
 			}
-			say("reply", fields{"n": n, "value": reply.Payload})
+			emit("reply", fields{"n": n, "value": reply.Payload})
 		})
 	}
 	calls.Wait()
@@ -150,7 +150,7 @@ func (j *job) ledger(ctx context.Context) error {
 		duplicates = append(duplicates, result.Duplicate)
 	}
 	point, err := j.leat.WaitForPoint(ctx, j.Channel, j.Point, 0, time.Second)
-	say("ledger", fields{"seen": []any{code(conflict), history.Version, code(behind), duplicates, point.Next}})
+	emit("ledger", fields{"seen": []any{errorCode(conflict), history.Version, errorCode(behind), duplicates, point.Next}})
 	return err
 }
 
@@ -158,10 +158,10 @@ func (j *job) replace(ctx context.Context) error {
 	for _, given := range j.Messages {
 		stored, err := j.leat.Replace(ctx, j.Channel, api.Message{RoutingKey: given.Key, Payload: []byte(given.Value), Delay: api.Duration(time.Hour)})
 		if err != nil {
-			say("replaced", fields{"result": code(err)})
+			emit("replaced", fields{"result": errorCode(err)})
 			continue
 		}
-		say("replaced", fields{"result": stored.MessageID})
+		emit("replaced", fields{"result": stored.MessageID})
 	}
 	return nil
 }
@@ -178,7 +178,7 @@ func (j *job) triage(ctx context.Context) error {
 		return err
 	}
 	purged, err := j.leat.PurgeDeadLetters(ctx, j.Channel, api.PurgeDeadLettersRequest{Filter: &api.DeadLettersFilter{RoutingKey: new("bob")}}, nil)
-	say("triage", fields{"seen": []any{len(page.DeadLetters), first.Payload, first.Detail, recovered.Recovered, purged.Purged}})
+	emit("triage", fields{"seen": []any{len(page.DeadLetters), first.Payload, first.Detail, recovered.Recovered, purged.Purged}})
 	return err
 }
 

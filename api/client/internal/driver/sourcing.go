@@ -35,7 +35,7 @@ func (j *job) keys(ctx context.Context) error {
 		case errors.Is(err, client.ErrHistoryTrimmed):
 			seen["error"] = "history_trimmed"
 		case err != nil:
-			seen["error"] = code(err)
+			seen["error"] = errorCode(err)
 		default:
 			versions := []int64{}
 			for _, m := range result.Messages {
@@ -43,7 +43,7 @@ func (j *job) keys(ctx context.Context) error {
 			}
 			seen["stored"] = versions
 		}
-		say("called", fields{"seen": seen})
+		emit("called", fields{"seen": seen})
 	}
 	return nil
 }
@@ -95,13 +95,13 @@ func (j *job) project(ctx context.Context) error {
 		return err
 	}
 	defer pool.Close()
-	defer say("returned", fields{})
+	defer emit("returned", fields{})
 	config := projection.Config{Stream: j.Channel, Point: j.Point, Partitions: j.Partitions, MaxBatch: j.Batch}
 	return projection.Run(ctx, j.leat, pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
 		if _, err := tx.Exec(ctx, "insert into applied values ($1)", m.MessageID); err != nil {
 			return err
 		}
-		switch orderOf(m.Content).Do {
+		switch instructionOf(m.Content).Do {
 		case "swallow":
 			_, _ = tx.Exec(ctx, "select 1 / 0")
 		case "rollback":

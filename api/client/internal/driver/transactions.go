@@ -43,13 +43,13 @@ func (j *job) transactions(ctx context.Context) error {
 			entry, results := mode+"/"+s.Name, []any{}
 			for _, steps := range s.Attempts {
 				attempt, cancel := context.WithCancel(ctx)
-				first, err := once(attempt, entry, func(tx pgx.Tx) error { return j.play(attempt, cancel, tx, entry, steps) })
+				first, err := once(attempt, entry, func(tx pgx.Tx) error { return j.runSteps(attempt, cancel, tx, entry, steps) })
 				if results = append(results, first); err != nil {
 					results[len(results)-1] = err.Error()
 				}
 				cancel()
 			}
-			say("inbox", fields{"result": []any{entry, results}})
+			emit("inbox", fields{"result": []any{entry, results}})
 		}
 	}
 	config, attempts := projection.Config{Stream: j.Channel, Point: "p", MaxBatch: 1}, map[int]int{}
@@ -58,9 +58,9 @@ func (j *job) transactions(ctx context.Context) error {
 		defer cancel()
 		n := int(m.Offset)
 		attempts[n]++
-		return j.play(ctx, cancel, tx, "projector/"+j.Scenarios[n].Name, j.Scenarios[n].Attempts[min(attempts[n], 2)-1])
+		return j.runSteps(ctx, cancel, tx, "projector/"+j.Scenarios[n].Name, j.Scenarios[n].Attempts[min(attempts[n], 2)-1])
 	})
-	say("projector", fields{"result": []any{"projector", code(err)}})
+	emit("projector", fields{"result": []any{"projector", errorCode(err)}})
 	return nil
 }
 
@@ -127,7 +127,7 @@ func onceInSQL(ctx context.Context, box *inbox.Inbox, db *sql.DB, entry string, 
 	return first, err
 }
 
-func (j *job) play(ctx context.Context, cancel func(), tx pgx.Tx, entry string, steps []string) (err error) {
+func (j *job) runSteps(ctx context.Context, cancel func(), tx pgx.Tx, entry string, steps []string) (err error) {
 	for _, step := range steps {
 		step, swallow := strings.CutPrefix(step, "try ")
 		switch step {
@@ -159,7 +159,7 @@ func (j *job) play(ctx context.Context, cancel func(), tx pgx.Tx, entry string, 
 }
 
 // apply records a message through an inbox, and then fails once, so that the message comes again.
-func (j *job) apply(ctx context.Context, d api.Delivery, o order) error {
+func (j *job) apply(ctx context.Context, d api.Delivery, o instruction) error {
 	conn, err := pgx.Connect(ctx, j.Database)
 	if err != nil {
 		return err

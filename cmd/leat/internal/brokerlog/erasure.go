@@ -23,12 +23,12 @@ type Erasure struct {
 	Send    func(api.EraseRequest) (api.Erasure, error) // sends a request to the broker, and shows its progress
 	Waiting func() (done func())                        // shows that the broker is erasing in the archive
 
-	log       Log
-	dir       string
-	eraser    *archive.Eraser
-	plan      *archive.ErasurePlan
-	delegated *api.Archive // set if the broker writes this archive, and so also erases in it
-	closed    bool
+	log           Log
+	dir           string
+	eraser        *archive.Eraser
+	plan          *archive.ErasurePlan
+	brokerArchive *api.Archive // set if the broker writes this archive, and so also erases in it
+	closed        bool
 }
 
 // PlanErasure plans an erasure without changing anything. If list is true, the plan also lists the messages caused by
@@ -41,9 +41,9 @@ func (l Log) PlanErasure(ctx context.Context, request *api.EraseRequest, dir str
 	a := &Erasure{log: l, dir: dir, eraser: eraser}
 	location, _ := archive.Locate(dir) // NewEraser has checked it
 	if status, err := l.Broker.Status(ctx); err == nil && status.Archive != nil && status.Archive.Location == location {
-		a.delegated = status.Archive
+		a.brokerArchive = status.Archive
 	}
-	if !request.DryRun && a.delegated == nil {
+	if !request.DryRun && a.brokerArchive == nil {
 		a.closed, err = eraser.Check(ctx)
 	}
 	selection := archive.Selection{MessageIDs: request.MessageIDs, Channel: request.Channel, RoutingKey: request.RoutingKey, Headers: request.Headers, WithEffects: request.WithEffects}
@@ -67,11 +67,11 @@ func (a *Erasure) Close() { a.eraser.Close() }
 func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api.Erasure, err error) {
 	values := erasure.Selection{RoutingKey: request.RoutingKey, Headers: erasure.ParseHeaders(request.Headers)}
 	reason := values.Conceal(request.Reason)
-	result, err = a.inLog(ctx, request, reason, sentMessages)
+	result, err = a.eraseInLog(ctx, request, reason, sentMessages)
 	if hasCode(err, eventstore.UnknownField) { // an older broker rejects the request's newer fields
-		result, err = a.inLog(ctx, request, reason, 0)
+		result, err = a.eraseInLog(ctx, request, reason, 0)
 	}
-	if request.DryRun && a.delegated != nil { // drop the broker's warning that archived messages are not counted: here they are
+	if request.DryRun && a.brokerArchive != nil { // drop the broker's warning that archived messages are not counted: here they are
 		result.Remains = nil
 	}
 	if request.DryRun && a.plan.Damaged != nil {
@@ -83,9 +83,9 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 	}
 	result.Remains = cmp.Or(result.Remains, &api.Remains{Places: []api.Remnant{}})
 	result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool {
-		return r.Kind == "archive" && !a.closed && (a.delegated != nil || r.Name == "") // r.Name is set only for the archive that the broker writes continuously
+		return r.Kind == "archive" && !a.closed && (a.brokerArchive != nil || r.Name == "") // r.Name is set only for the archive that the broker writes continuously
 	})
-	if a.delegated != nil {
+	if a.brokerArchive != nil {
 		return result, a.awaitBroker(ctx, result.End)
 	}
 	left, err := a.eraser.Apply(ctx, a.plan, result.End, reason)
@@ -98,9 +98,9 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 	return result, nil
 }
 
-// inLog erases from the log, or in a dry run counts, the messages that the request selects and those found when
+// eraseInLog erases from the log, or in a dry run counts, the messages that the request selects and those found when
 // planning the archive's erasure. The room argument limits how many of the latter are sent in the request itself.
-func (a *Erasure) inLog(ctx context.Context, request api.EraseRequest, reason string, room int) (result api.Erasure, err error) {
+func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reason string, room int) (result api.Erasure, err error) {
 	var (
 		lost    int64
 		surplus []eventstore.MessageID
@@ -200,7 +200,7 @@ func (a *Erasure) awaitArchiver(ctx context.Context, end eventstore.Position) er
 			return nil
 		case own.NeedsTakeover:
 			return fmt.Errorf("the broker's database is a copy of the one that writes %s: if it replaces the original, run leat archive --takeover", own.Location)
-		case own.Failure != "" && (own.Failure != a.delegated.Failure || time.Since(began) > failingTimeout):
+		case own.Failure != "" && (own.Failure != a.brokerArchive.Failure || time.Since(began) > failingTimeout):
 			return fmt.Errorf("%s. The broker tries again", own.Failure)
 		}
 	}

@@ -73,7 +73,7 @@ func (l Log) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstor
 func (l Log) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
 	filter := client.EventsFilter{From: from, To: to, Kept: kept}
 	_, err := l.Broker.CopyEvents(ctx, w, filter, client.CopyConfig{})
-	if filter.AcrossGaps = atGap(err); filter.AcrossGaps {
+	if filter.AcrossGaps = isGapError(err); filter.AcrossGaps {
 		_, err = l.Broker.CopyEvents(ctx, w, filter, client.CopyConfig{})
 	}
 	return err
@@ -119,8 +119,8 @@ func (l Log) Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, e
 	return noted.Receipt, err
 }
 
-// afterAnyLog is the greatest position that JSON can hold.
-const afterAnyLog = 1<<53 - 1
+// maxJSONPosition is the greatest position that JSON can hold.
+const maxJSONPosition = 1<<53 - 1
 
 // Erase asks the broker to erase the given messages and routing keys. It ignores the actor argument, because the broker
 // records the authenticated user.
@@ -129,7 +129,7 @@ func (l Log) Erase(ctx context.Context, _, reason string, ids []eventstore.Messa
 		return err
 	}
 	for _, k := range keys { // erase only the keys: a From beyond the log's end selects no message
-		_, err := l.Broker.Erase(ctx, api.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: afterAnyLog, Reason: reason}, func(api.Erasure) {})
+		_, err := l.Broker.Erase(ctx, api.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: maxJSONPosition, Reason: reason}, func(api.Erasure) {})
 		if err != nil && !hasCode(err, eventstore.ChannelNotFound) {
 			return err
 		}
@@ -200,7 +200,7 @@ func lacksRoute(err error) bool {
 func (l Log) stream(ctx context.Context, filter client.EventsFilter) iter.Seq2[api.Event, error] {
 	return func(yield func(api.Event, error) bool) {
 		for e, err := range l.Broker.StreamEvents(ctx, filter) {
-			if filter.AcrossGaps = atGap(err); filter.AcrossGaps {
+			if filter.AcrossGaps = isGapError(err); filter.AcrossGaps {
 				l.Broker.StreamEvents(ctx, filter)(yield)
 			}
 			if filter.AcrossGaps || !yield(e, err) {
@@ -210,8 +210,8 @@ func (l Log) stream(ctx context.Context, filter client.EventsFilter) iter.Seq2[a
 	}
 }
 
-// atGap reports whether a broker has refused to read across a gap of its log. Older brokers reject acrossGaps, so it is
+// isGapError reports whether a broker has refused to read across a gap of its log. Older brokers reject acrossGaps, so it is
 // sent only then. The seals still show whether events were removed.
-func atGap(err error) bool {
+func isGapError(err error) bool {
 	return hasCode(err, eventstore.EventsGone) && strings.Contains(err.Error(), "are missing from the log")
 }

@@ -45,9 +45,9 @@ func flagFor(cmd *cobra.Command, field string) (found *pflag.Flag) {
 	return found
 }
 
-// inFlags returns the detail of a problem in the terms of the command line: with the flag in place of the field, and
+// detailWithFlagNames returns the detail of a problem in the terms of the command line: with the flag in place of the field, and
 // without the index in a request that has only one item.
-func inFlags(cmd *cobra.Command, p *api.Problem) string {
+func detailWithFlagNames(cmd *cobra.Command, p *api.Problem) string {
 	if len(p.Errors) != 1 || p.Errors[0].Line > 0 {
 		return p.Detail
 	}

@@ -89,12 +89,12 @@ func (c *call) takeOverArchive(dir string) error {
 		if err := archive.TakeOver(c.ctx(), c.log(), dir); err != nil {
 			return err
 		}
-		return c.say(archive.Manifest{Files: []archive.File{}}, "the archive now belongs to this database")
+		return c.printResult(archive.Manifest{Files: []archive.File{}}, "the archive now belongs to this database")
 	}
 	if err := c.broker.TakeOverArchive(c.ctx()); err != nil {
 		return err
 	}
-	return c.say(archive.Manifest{Files: []archive.File{}}, "this database has replaced its original: its mirrors and archiving continue")
+	return c.printResult(archive.Manifest{Files: []archive.File{}}, "this database has replaced its original: its mirrors and archiving continue")
 }
 
 // archiveFormat returns the format of --format. "" means the format of the archive's last
@@ -131,7 +131,7 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		damage, err = append(damage, err), archive.Read(dir, e.First, f.To, visit)
 	}
 	if err = errors.Join(append(damage, err)...); err == nil && left == f.Limit && !c.json {
-		c.foundNo("events")
+		c.reportEmpty("events")
 	}
 	return err
 }
@@ -146,7 +146,7 @@ func matches(f *client.EventsFilter, e *api.Event) bool {
 		(f.Actor == "" || eventstore.IsActor(e.Actor, f.Actor)) &&
 		(f.RoutingKey == nil || (e.RoutingKey != nil && *e.RoutingKey == *f.RoutingKey)) &&
 		(f.DedupID == "" || dedupIDOf(e) == f.DedupID) &&
-		(f.MessageID == 0 || names(e, f.MessageID))
+		(f.MessageID == 0 || refersToMessage(e, f.MessageID))
 }
 
 func dedupIDOf(e *api.Event) string {
@@ -157,7 +157,7 @@ func dedupIDOf(e *api.Event) string {
 	return data.DedupID
 }
 
-func names(e *api.Event, id eventstore.MessageID) bool {
+func refersToMessage(e *api.Event, id eventstore.MessageID) bool {
 	return slices.Contains(e.Messages, id) || slices.ContainsFunc(e.Ranges, func(r [2]eventstore.MessageID) bool {
 		return r[0] <= id && id <= r[1]
 	})

@@ -16,8 +16,8 @@ import (
 
 const checkCredentials = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile in AWS_PROFILE"
 
-// bucketSteps says what to do about the error codes of S3.
-var bucketSteps = map[string]string{
+// s3ErrorAdvice says what to do about the error codes of S3.
+var s3ErrorAdvice = map[string]string{
 	"NoSuchBucket":          "create the bucket, or check its name and AWS_ENDPOINT_URL",
 	"AccessDenied":          "reading needs s3:GetObject and s3:ListBucket; writing also needs s3:PutObject and s3:DeleteObject",
 	"InvalidAccessKeyId":    checkCredentials,
@@ -25,8 +25,8 @@ var bucketSteps = map[string]string{
 	"ExpiredToken":          checkCredentials,
 }
 
-// archiveStep returns what to do if the storage of an archive has failed, and "" for other errors.
-func archiveStep(cmd *cobra.Command, err error) string {
+// archiveAdvice returns what to do if the storage of an archive has failed, and "" for other errors.
+func archiveAdvice(cmd *cobra.Command, err error) string {
 	if errors.Is(err, syscall.ENOTDIR) && (cmd.Flags().Changed("archive") || currentName(cmd) == "archive") {
 		return "an archive is a whole directory, not one of its files"
 	}
@@ -38,7 +38,7 @@ func archiveStep(cmd *cobra.Command, err error) string {
 	if !errors.Is(err, archive.ErrUnavailable) {
 		return ""
 	}
-	for code, next := range bucketSteps {
+	for code, next := range s3ErrorAdvice {
 		if strings.Contains(err.Error(), ": "+code+": ") {
 			return next
 		}

@@ -44,7 +44,7 @@ func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*
 			return err
 		}
 		call := &call{printer: c.printer(cmd), cmd: cmd, args: args, broker: broker}
-		if err := call.countBack(); err != nil {
+		if err := call.resolveRelativeTimes(); err != nil {
 			return err
 		}
 		return do(call)

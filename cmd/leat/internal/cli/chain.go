@@ -36,10 +36,10 @@ type chainResult struct {
 
 // signedPart is the part of the log that a verified checkpoint covers.
 type signedPart struct {
-	Checkpoint evidence.Checkpoint `json:"checkpoint"`
-	To         eventstore.Position `json:"to"`
-	trust      trust
-	sinceTo    eventstore.Position // the last position that the older checkpoint covers
+	Checkpoint         evidence.Checkpoint `json:"checkpoint"`
+	To                 eventstore.Position `json:"to"`
+	trust              trustAnchors
+	olderCheckpointEnd eventstore.Position // the last position that the older checkpoint covers
 }
 
 // verifyChain verifies the log's hash chain page by page.
@@ -55,7 +55,7 @@ func verifyChain(ctx context.Context, k viewMaintainer, p printer, expect string
 			done()
 			return err
 		}
-		result.take(page)
+		result.addPage(page)
 		met = met || page.Met
 		at.Store(result.To)
 		end.Store(int64(page.SettledPosition))
@@ -67,8 +67,8 @@ func verifyChain(ctx context.Context, k viewMaintainer, p printer, expect string
 	if expect != "" {
 		result.Expected = &met
 	}
-	if signed != nil && signed.trust.older != nil && (signed.sinceTo > 0 || signed.trust.since() == 0) { // count erasures since the older checkpoint, if the broker reports its log position
-		since := slices.DeleteFunc(slices.Sorted(slices.Values(result.erasures)), func(p eventstore.Position) bool { return p <= signed.sinceTo })
+	if signed != nil && signed.trust.olderCheckpoint != nil && (signed.olderCheckpointEnd > 0 || signed.trust.olderTreeSize() == 0) { // count erasures since the older checkpoint, if the broker reports its log position
+		since := slices.DeleteFunc(slices.Sorted(slices.Values(result.erasures)), func(p eventstore.Position) bool { return p <= signed.olderCheckpointEnd })
 		result.ErasuresSince = new(len(slices.Compact(since)))
 	}
 	result.Faults = result.Faults[:min(limit, len(result.Faults))]
@@ -77,7 +77,7 @@ func verifyChain(ctx context.Context, k viewMaintainer, p printer, expect string
 	}
 	switch {
 	case !result.Intact || (expect != "" && !met):
-		return errBroken
+		return errChainBroken
 	case result.Seals == 0:
 		return errUnsealed
 	default:
@@ -85,7 +85,7 @@ func verifyChain(ctx context.Context, k viewMaintainer, p printer, expect string
 	}
 }
 
-func (r *chainResult) take(page api.ChainPage) {
+func (r *chainResult) addPage(page api.ChainPage) {
 	if r.From == 0 {
 		r.From = int64(page.From)
 	}

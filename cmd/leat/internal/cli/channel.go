@@ -92,7 +92,7 @@ func channelDeclareCommand(c *cli) *cobra.Command {
 			return err
 		}
 		c.warn(channel.Name, channel.Warning)
-		return c.say(channel, "%s %s is declared", kindOf(channel), channel.Name)
+		return c.printResult(channel, "%s %s is declared", kindOf(channel), channel.Name)
 	})
 	return cmd
 }
@@ -140,7 +140,7 @@ func channelDeleteCommand(c *cli) *cobra.Command {
 		if err := c.broker.DeleteChannel(c.ctx(), c.args[0], *force); err != nil {
 			return err
 		}
-		return c.say(struct{}{}, "%s is deleted", terminalSafe(c.args[0]))
+		return c.printResult(struct{}{}, "%s is deleted", terminalSafe(c.args[0]))
 	})
 	return cmd
 }

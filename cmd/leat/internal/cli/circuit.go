@@ -72,9 +72,9 @@ func circuitOpenCommand(c *cli) *cobra.Command {
 				return err
 			}
 			if !result.Changed {
-				return c.say(result, "it was open before")
+				return c.printResult(result, "it was open before")
 			}
-			return c.say(result, "open; %s dead-lettered", quantity(result.Messages, "message"))
+			return c.printResult(result, "open; %s dead-lettered", quantity(result.Messages, "message"))
 		}),
 	}
 }
@@ -98,7 +98,7 @@ func circuitCloseCommand(c *cli) *cobra.Command {
 			text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+
 				"  %s", result.Remaining, shellCommand("leat dead-letters recover", c.args[0], "--key", c.args[1]))
 		}
-		return c.say(result, "%s", text)
+		return c.printResult(result, "%s", text)
 	})
 	return cmd
 }

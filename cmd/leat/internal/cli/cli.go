@@ -112,7 +112,7 @@ func (c *cli) remote(do func(c *call) error) func(*cobra.Command, []string) erro
 		}
 		defer broker.Close()
 		call := &call{printer: c.printer(cmd), cmd: cmd, args: args, broker: broker, identity: c.identity}
-		if err := call.countBack(); err != nil {
+		if err := call.resolveRelativeTimes(); err != nil {
 			return err
 		}
 		return call.blameOldBroker(do(call))

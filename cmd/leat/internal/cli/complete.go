@@ -99,7 +99,7 @@ func (c *cli) completeFlag(cmd *cobra.Command, args []string, flag *pflag.Flag) 
 // fieldNames returns the top-level field names for completing --field.
 func fieldNames(cmd *cobra.Command) (names []string) {
 	for _, r := range results[currentName(cmd)] {
-		fields := fieldsOf(r.of)
+		fields := fieldsOf(r.goType)
 		if r.items != "" {
 			maps.Copy(fields, fieldsOf(element(fields[r.items])))
 		}

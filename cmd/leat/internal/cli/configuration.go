@@ -54,9 +54,9 @@ func configPlanCommand(c *cli) *cobra.Command {
 		for _, change := range plan.Changes {
 			switch {
 			case change.Refused != nil:
-				return errImpossible
+				return errImpossibleChanges
 			case change.Action != api.ActionKeep:
-				err = errChanges
+				err = errChangesPending
 			}
 		}
 		return err
@@ -151,7 +151,7 @@ func valueText(value json.RawMessage) string {
 	if len(value) == 0 {
 		return emptyCell
 	}
-	return beginning(string(value))
+	return truncateText(string(value))
 }
 
 func configExportCommand(c *cli) *cobra.Command {

@@ -107,9 +107,9 @@ func (f *consumeFlags) check(cmd *cobra.Command) error {
 type consumer struct {
 	*call
 	consumeFlags
-	stop  context.CancelFunc
-	fifo  atomic.Bool
-	stuck atomic.Bool // with --no-ack, held messages block their FIFO keys before --count is reached
+	stop              context.CancelFunc
+	fifo              atomic.Bool
+	blockedByHeldKeys atomic.Bool // with --no-ack, held messages block their FIFO keys before --count is reached
 
 	recordsCauses atomic.Bool // the broker can record which message caused another
 
@@ -140,7 +140,7 @@ func consume(c *call, f consumeFlags) error {
 	}
 	var failed error
 	err := c.broker.Consume(ctx, c.args[0], f.ConsumeConfig, func(handling context.Context, d api.Delivery) error {
-		if !e.take() {
+		if !e.tryBegin() {
 			<-ctx.Done()
 			return client.ErrRelease
 		}
@@ -156,7 +156,7 @@ func consume(c *call, f consumeFlags) error {
 		e.finish()
 		return err
 	})
-	if e.stuck.Load() {
+	if e.blockedByHeldKeys.Load() {
 		return fmt.Errorf("a FIFO queue delivers the next message of a key only after an ack; to see all messages, run: %s", shellCommand("leat peek", c.args[0]))
 	}
 	if failed != nil {
@@ -165,8 +165,8 @@ func consume(c *call, f consumeFlags) error {
 	return endOfStream(c.ctx(), err, f.count > 0 && e.ended >= f.count)
 }
 
-// take reports whether the handler of one more message may begin.
-func (e *consumer) take() bool {
+// tryBegin reports whether the handler of one more message may begin.
+func (e *consumer) tryBegin() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.begun++
@@ -238,7 +238,7 @@ func (e *consumer) awaitNext(ctx context.Context) {
 		return e.begun
 	}
 	if before := begun(); supervise.Sleep(ctx, fifoTimeout) && begun() == before && before < e.count {
-		e.stuck.Store(true)
+		e.blockedByHeldKeys.Store(true)
 		e.stop()
 	}
 }
@@ -276,7 +276,7 @@ func (e *consumer) execute(ctx context.Context, d api.Delivery) error {
 		return client.Snooze(e.snooze)
 	}
 	if err != nil {
-		e.note("message %d: %v", d.MessageID, failure)
+		e.printNote("message %d: %v", d.MessageID, failure)
 		return errors.New(err.Error()) // flatten the error, or the nack would store its chain as a useless stack trace
 	}
 	return nil

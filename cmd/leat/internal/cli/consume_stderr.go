@@ -23,8 +23,8 @@ type stderrTail struct {
 	to     io.Writer
 	copied chan struct{}
 
-	mu  sync.Mutex
-	end []byte
+	mu        sync.Mutex
+	lastBytes []byte
 }
 
 func newStderrTail(to io.Writer) (*stderrTail, error) {
@@ -43,8 +43,8 @@ func newStderrTail(to io.Writer) (*stderrTail, error) {
 
 func (t *stderrTail) Write(p []byte) (int, error) {
 	t.mu.Lock()
-	t.end = append(t.end, p...)
-	t.end = t.end[max(0, len(t.end)-tailBytes):]
+	t.lastBytes = append(t.lastBytes, p...)
+	t.lastBytes = t.lastBytes[max(0, len(t.lastBytes)-tailBytes):]
 	t.mu.Unlock()
 	_, _ = t.to.Write(p) // the command must not fail because nobody reads leat's stderr
 	return len(p), nil
@@ -63,7 +63,7 @@ func (t *stderrTail) finish(failure error) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	text := strings.TrimSpace(strings.ToValidUTF8(strings.ReplaceAll(string(t.end), "\x00", ""), ""))
+	text := strings.TrimSpace(strings.ToValidUTF8(strings.ReplaceAll(string(t.lastBytes), "\x00", ""), ""))
 	if failure == nil || text == "" {
 		return failure
 	}

@@ -61,7 +61,7 @@ func releaseConsumer(c *call, whose api.RelieveRequest) error {
 	if err != nil {
 		return err
 	}
-	return c.say(result, "%d released", result.Released)
+	return c.printResult(result, "%d released", result.Released)
 }
 
 func disconnectCommand(c *cli) *cobra.Command {
@@ -82,7 +82,7 @@ func disconnectCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.say(result, "%d disconnected, %d released", result.Connections, result.Released)
+		return c.printResult(result, "%d disconnected, %d released", result.Connections, result.Released)
 	})
 	return cmd
 }

@@ -151,7 +151,7 @@ func contextSaveCommand(c *cli) *cobra.Command {
 		if !info.Current {
 			next = "use it with --context, or run " + shellCommand("leat context use", name)
 		}
-		return c.printer(cmd).say(info, "context %s is saved: %s with %s; %s", name, info.URL, info.credentials(), next)
+		return c.printer(cmd).printResult(info, "context %s is saved: %s with %s; %s", name, info.URL, info.credentials(), next)
 	}
 	return cmd
 }
@@ -210,7 +210,7 @@ func contextUseCommand(c *cli) *cobra.Command {
 					cmd.PrintErrf("leat: %s takes precedence over the current context until you unset it\n", name)
 				}
 			}
-			return c.printer(cmd).say(info, "the current context is %s: %s", terminalSafe(info.Name), info.URL)
+			return c.printer(cmd).printResult(info, "the current context is %s: %s", terminalSafe(info.Name), info.URL)
 		},
 	}
 }
@@ -223,7 +223,7 @@ func contextUnsetCommand(c *cli) *cobra.Command {
 			if err := changeContexts(func(f *contextFile) error { f.Current = ""; return nil }); err != nil {
 				return err
 			}
-			return c.printer(cmd).say(struct{}{}, "there is no current context")
+			return c.printer(cmd).printResult(struct{}{}, "there is no current context")
 		},
 	}
 }
@@ -244,7 +244,7 @@ func contextListCommand(c *cli) *cobra.Command {
 			return c.printer(cmd).show(all, func(t *table) {
 				t.list("contexts", "CONTEXT", "CURRENT", "URL", "CREDENTIALS")
 				for _, info := range all.Contexts {
-					t.row(terminalSafe(info.Name), yes(info.Current), info.URL, info.credentials())
+					t.row(terminalSafe(info.Name), formatBool(info.Current), info.URL, info.credentials())
 				}
 			})
 		},
@@ -270,7 +270,7 @@ func contextShowCommand(c *cli) *cobra.Command {
 			info := f.info(name)
 			return c.printer(cmd).show(info, func(t *table) {
 				t.row("context", terminalSafe(name))
-				t.row("current", yes(info.Current))
+				t.row("current", formatBool(info.Current))
 				t.row("URL", info.URL)
 				t.row("client", orNone(info.Client))
 				t.row("credentials", info.credentials())
@@ -298,7 +298,7 @@ func contextDeleteCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printer(cmd).say(struct{}{}, text, terminalSafe(args[0]))
+			return c.printer(cmd).printResult(struct{}{}, text, terminalSafe(args[0]))
 		},
 	}
 }

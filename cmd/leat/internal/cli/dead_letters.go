@@ -147,16 +147,16 @@ func (m *messageIDs) Set(text string) error {
 // Type is the name of the value in --help.
 func (m *messageIDs) Type() string { return "message-id" }
 
-// choiceFlags select the dead letters for a command: by id, by a filter, or all.
-type choiceFlags struct {
+// selectionFlags select the dead letters for a command: by id, by a filter, or all.
+type selectionFlags struct {
 	deadFlags
 	key             string
 	ids             messageIDs
 	all, withoutKey bool
 }
 
-func addChoiceFlags(cmd *cobra.Command) *choiceFlags {
-	f := &choiceFlags{}
+func addSelectionFlags(cmd *cobra.Command) *selectionFlags {
+	f := &selectionFlags{}
 	flags := cmd.Flags()
 	flags.Var(&f.ids, "id", "id of a dead letter (repeatable, comma-separated)")
 	flags.StringVarP(&f.key, "key", "k", "", "only dead letters with this routing key")
@@ -169,7 +169,7 @@ func addChoiceFlags(cmd *cobra.Command) *choiceFlags {
 }
 
 // read returns the dead letters that the flags select. Exactly one method must be used: ids, filter flags, or --all.
-func (f *choiceFlags) read(cmd *cobra.Command) (ids []eventstore.MessageID, filter *api.DeadLettersFilter, err error) {
+func (f *selectionFlags) read(cmd *cobra.Command) (ids []eventstore.MessageID, filter *api.DeadLettersFilter, err error) {
 	filtered := f.withoutKey
 	for _, name := range []string{"key", "reason", "detail", "error-class", "before", "after"} {
 		filtered = filtered || cmd.Flags().Changed(name)
@@ -199,7 +199,7 @@ func orNil(t time.Time) *time.Time {
 	return &t
 }
 
-const choiceHelp = "\nExit code 5: some of the ids were refused; the command has processed the others."
+const selectionHelp = "\nExit code 5: some of the ids were refused; the command has processed the others."
 
 func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
@@ -208,12 +208,12 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		Long: "Recover dead letters into their queue, with the same ids and before all newer messages of their\n" +
 			"routing key. With --to, they become new messages of another channel. Dead letters that you select by\n" +
 			"a filter or by --all stay dead letters while the circuit of their key is not closed. If you interrupt\n" +
-			"the command, recovered messages stay recovered, and you can run it again." + choiceHelp,
+			"the command, recovered messages stay recovered, and you can run it again." + selectionHelp,
 		Example: "  leat dead-letters recover orders --id 4711\n" +
 			"  leat dead-letters recover orders --reason retries_exhausted --after 2h\n" +
 			"  leat dead-letters recover orders --all --ttl 1h",
 	}
-	choice := addChoiceFlags(cmd)
+	choice := addSelectionFlags(cmd)
 	ttl := cmd.Flags().Duration("ttl", 0, "time from now after which the messages expire (default: what the queue says)")
 	to := cmd.Flags().String("to", "", "redrive to this channel instead of the queue")
 	selectOnce(cmd, "to")
@@ -225,7 +225,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		if *ttl < 0 {
 			return wrongUsage(cmd, "--ttl must not be negative")
 		}
-		progress, done := count("recover", progressbar.OptionShowIts())
+		progress, done := showCounter("recover", progressbar.OptionShowIts())
 		shown := int64(0)
 		result, err := c.broker.Recover(c.ctx(), c.args[0],
 			api.RecoverRequest{IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to)},
@@ -254,7 +254,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			}
 			failedMessages(t, result.Failed)
 		})
-		return refused(err, result.Failed)
+		return errorIfAnyFailed(err, result.Failed)
 	})
 	return cmd
 }
@@ -278,9 +278,9 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "purge <queue>",
 		Short: "Purge the dead letters of a queue; the log keeps them",
-		Long:  "Purge the dead letters of a queue; the log keeps them. The command asks first. Without a terminal it needs --yes." + choiceHelp,
+		Long:  "Purge the dead letters of a queue; the log keeps them. The command asks first. Without a terminal it needs --yes." + selectionHelp,
 	}
-	choice := addChoiceFlags(cmd)
+	choice := addSelectionFlags(cmd)
 	selectors(cmd, "key")
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask before removing them")
 	cmd.RunE = c.remote(func(c *call) error {
@@ -293,7 +293,7 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 				return err
 			}
 		}
-		progress, done := count("purge", progressbar.OptionShowIts())
+		progress, done := showCounter("purge", progressbar.OptionShowIts())
 		shown := int64(0)
 		result, err := c.broker.PurgeDeadLetters(c.ctx(), c.args[0],
 			api.PurgeDeadLettersRequest{IDs: ids, Filter: filter, All: choice.all},
@@ -313,7 +313,7 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 			t.row(text)
 			failedMessages(t, result.Failed)
 		})
-		return refused(err, result.Failed)
+		return errorIfAnyFailed(err, result.Failed)
 	})
 	return cmd
 }
@@ -332,9 +332,9 @@ func failedMessages(t *table, failed []api.FailedMessage) {
 	}
 }
 
-func refused(err error, failed []api.FailedMessage) error {
+func errorIfAnyFailed(err error, failed []api.FailedMessage) error {
 	if err == nil && len(failed) > 0 {
-		return errSomeStay
+		return errSomeUnchanged
 	}
 	return err
 }

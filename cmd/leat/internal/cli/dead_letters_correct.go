@@ -60,7 +60,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 			return err
 		}
 		if req.ContentType != f.contentType {
-			c.note("the payload is not JSON, so the correction has the content type %s", req.ContentType)
+			c.printNote("the payload is not JSON, so the correction has the content type %s", req.ContentType)
 		}
 		return c.show(result, func(t *table) {
 			t.row(fmt.Sprintf("message %d in %s replaces dead letter %d", result.MessageID, result.Channel, id))

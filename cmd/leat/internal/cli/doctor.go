@@ -60,7 +60,7 @@ func doctorCommand(c *cli) *cobra.Command {
 		}
 		err = p.show(found, func(t *table) {
 			for _, check := range found.Checks {
-				t.row(check.Name, examined(check))
+				t.row(check.Name, formatCheck(check))
 			}
 		})
 		if err == nil && !found.OK {
@@ -82,7 +82,7 @@ func failedChecksError(found api.Examination) error {
 	return &exitError{exitFailed, "these checks failed: " + strings.Join(failed, ", ") + "; their lines say what is wrong and how to fix it"}
 }
 
-func examined(c api.Check) string {
+func formatCheck(c api.Check) string {
 	text := "ok"
 	switch {
 	case !c.OK:

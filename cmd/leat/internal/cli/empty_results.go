@@ -7,9 +7,9 @@ import (
 	"leat/api"
 )
 
-// lookAtChannel fetches the channel in the first argument, to explain why a command did nothing. Output for programs needs no
+// fetchChannelForHint fetches the channel in the first argument, to explain why a command did nothing. Output for programs needs no
 // explanation, and so no further request. A failure only leaves the explanation out.
-func (c *call) lookAtChannel() (api.Channel, bool) {
+func (c *call) fetchChannelForHint() (api.Channel, bool) {
 	if c.json {
 		return api.Channel{}, false
 	}
@@ -17,16 +17,16 @@ func (c *call) lookAtChannel() (api.Channel, bool) {
 	return channel, err == nil
 }
 
-// note tells the user something on stderr.
-func (c *call) note(format string, args ...any) {
+// printNote tells the user something on stderr.
+func (c *call) printNote(format string, args ...any) {
 	fmt.Fprintf(c.cmd.ErrOrStderr(), "leat: "+format+"\n", args...)
 }
 
 // whyNoMessage is the error of a poll that got no message.
 func (c *call) whyNoMessage(byKey bool) error {
-	channel, ok := c.lookAtChannel()
+	channel, ok := c.fetchChannelForHint()
 	if !ok {
-		return errNothing
+		return errNoMessage
 	}
 	var why string
 	switch n := countsOf(channel); {
@@ -42,7 +42,7 @@ func (c *call) whyNoMessage(byKey bool) error {
 	default:
 		why = "the queue is empty; --wait 30s waits for a message"
 	}
-	return &exitError{exitNothing, errNothing.text + ": " + why}
+	return &exitError{exitNothing, errNoMessage.text + ": " + why}
 }
 
 // notReady summarizes a queue's messages that are not ready for delivery.
@@ -63,7 +63,7 @@ func notReady(channel api.Channel) string {
 
 // whyNotPurged says why a purge has removed nothing.
 func (c *call) whyNotPurged() string {
-	channel, _ := c.lookAtChannel()
+	channel, _ := c.fetchChannelForHint()
 	if n := countsOf(channel); n.InFlight+n.Dead > 0 {
 		return "purge removes only ready and delayed messages, and " + notReady(channel)
 	}
@@ -72,7 +72,7 @@ func (c *call) whyNotPurged() string {
 
 // whyNoDeadLetter says why a command has selected no dead letter.
 func (c *call) whyNoDeadLetter() string {
-	if channel, ok := c.lookAtChannel(); ok && countsOf(channel).Dead == 0 {
+	if channel, ok := c.fetchChannelForHint(); ok && countsOf(channel).Dead == 0 {
 		return "the queue has no dead letters"
 	}
 	return "no dead letter matches; see " + shellCommand("leat dead-letters count", c.args[0])
@@ -90,11 +90,11 @@ func (c *call) noteUnroutable(n int) {
 	if n == 0 {
 		return
 	}
-	if channel, _ := c.lookAtChannel(); channel.Kind == "exchange" {
+	if channel, _ := c.fetchChannelForHint(); channel.Kind == "exchange" {
 		which := "the message, so no queue or stream has it"
 		if n > 1 {
 			which = fmt.Sprintf("%d messages, so no queue or stream has them", n)
 		}
-		c.note("no link of the exchange matches %s; see leat link list", which)
+		c.printNote("no link of the exchange matches %s; see leat link list", which)
 	}
 }

@@ -119,9 +119,9 @@ type parsedFlag[T any] struct {
 	parse func(text string) (T, error)
 }
 
-// parsed returns a flag that converts its argument with parse and stores the result in *value. The text parameter is
+// newParsedFlag returns a flag that converts its argument with parse and stores the result in *value. The text parameter is
 // the flag's default.
-func parsed[T any](value *T, text string, parse func(text string) (T, error)) *parsedFlag[T] {
+func newParsedFlag[T any](value *T, text string, parse func(text string) (T, error)) *parsedFlag[T] {
 	c := &parsedFlag[T]{value: value, parse: parse}
 	if err := c.Set(text); err != nil {
 		panic(err) // the default is always valid

@@ -199,7 +199,7 @@ func (c *call) eraseInLog(request api.EraseRequest) (api.Erasure, error) {
 	if request.DryRun {
 		step = "counting"
 	}
-	progress, done := count(step)
+	progress, done := showCounter(step)
 	defer done()
 	printed := time.Now()
 	erasure, err := c.broker.Erase(c.ctx(), request, func(e api.Erasure) {

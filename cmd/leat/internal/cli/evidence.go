@@ -19,15 +19,15 @@ import (
 
 var errNoCheckpoint = &exitError{exitNothing, "the log has no checkpoint yet, because it has no new event to seal"}
 
-// trust holds the trust anchors for a verification: public keys and an older checkpoint. Either may be nil.
-type trust struct {
-	keys  *evidence.Trusted
-	older *evidence.Checkpoint
+// trustAnchors holds the trust anchors for a verification: public keys and an older checkpoint. Either may be nil.
+type trustAnchors struct {
+	keys            *evidence.Trusted
+	olderCheckpoint *evidence.Checkpoint
 }
 
 // readTrust loads the trust anchors for a verification: public keys, each given literally or as a file name, and an
 // older checkpoint from a file.
-func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trust, err error) {
+func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trustAnchors, err error) {
 	for i, key := range keys {
 		if text, err := readInput(cmd, key); err == nil {
 			keys[i] = string(text)
@@ -65,15 +65,15 @@ func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trust, e
 			return t, verificationFailure(fmt.Errorf("%s: %w", checkpoint, err))
 		}
 	}
-	t.older = &older
+	t.olderCheckpoint = &older
 	return t, nil
 }
 
-func (t trust) since() int64 {
-	if t.older == nil {
+func (t trustAnchors) olderTreeSize() int64 {
+	if t.olderCheckpoint == nil {
 		return 0
 	}
-	return t.older.Size
+	return t.olderCheckpoint.Size
 }
 
 // verificationFailure gives a failed verification its exit code.
@@ -95,21 +95,21 @@ func (c *call) writeProof(id eventstore.MessageID, checkpoint string) error {
 	if err != nil {
 		return err
 	}
-	proof, err := c.broker.Proof(c.ctx(), id, t.since())
+	proof, err := c.broker.Proof(c.ctx(), id, t.olderTreeSize())
 	if err != nil {
 		return err
 	}
 	if proof.Truncated {
 		c.cmd.PrintErrln("leat: the proof lacks some events: the family is very large, or an earlier release has sealed them")
 	}
-	return c.saveProof(proof, withholding(proof))
+	return c.saveProof(proof, countWithheld(proof))
 }
 
 // proofTrust reads the file with an earlier checkpoint that a new proof must be consistent with. It rejects --field,
 // since a proof is valid only as a whole.
-func (c *call) proofTrust(checkpoint string) (trust, error) {
+func (c *call) proofTrust(checkpoint string) (trustAnchors, error) {
 	if c.field != nil {
-		return trust{}, wrongUsage(c.cmd, "--field cannot be given with --proof: a proof is only valid as a whole")
+		return trustAnchors{}, wrongUsage(c.cmd, "--field cannot be given with --proof: a proof is only valid as a whole")
 	}
 	return readTrust(c.cmd, nil, checkpoint)
 }
@@ -130,8 +130,8 @@ func (c *call) saveProof(proof any, withheld int) error {
 	return err
 }
 
-// withholding counts the events of which a proof withholds a field.
-func withholding(proof api.Proof) (n int) {
+// countWithheld counts the events of which a proof withholds a field.
+func countWithheld(proof api.Proof) (n int) {
 	for _, e := range proof.Events {
 		for _, field := range e.Fields {
 			if field.Withheld != nil {
@@ -143,7 +143,7 @@ func withholding(proof api.Proof) (n int) {
 	return n
 }
 
-func verifyProof(cmd *cobra.Command, p printer, file string, t trust) error {
+func verifyProof(cmd *cobra.Command, p printer, file string, t trustAnchors) error {
 	if t.keys == nil {
 		return wrongUsage(cmd, "--proof needs --key, the public key that leat log key prints")
 	}
@@ -158,7 +158,7 @@ func verifyProof(cmd *cobra.Command, p printer, file string, t trust) error {
 	if err != nil {
 		return notAProof(text, err)
 	}
-	v, err := proof.Verify(t.keys, t.older)
+	v, err := proof.Verify(t.keys, t.olderCheckpoint)
 	if err != nil {
 		return verificationFailure(fmt.Errorf("the proof is not valid: %w", err))
 	}
@@ -209,15 +209,15 @@ func provenDetail(e *evidence.VerifiedEvent) string {
 }
 
 // rows adds table rows that say which signed checkpoints the verification relied on.
-func (t trust) rows(table *table, c *evidence.Checkpoint, erasures *int) {
+func (t trustAnchors) rows(table *table, c *evidence.Checkpoint, erasures *int) {
 	if c != nil {
 		table.row(fmt.Sprintf("checkpoint: %s, %d events", terminalSafe(c.Origin), c.Size))
 		if c.Previous != "" {
 			table.row("restored from: " + terminalSafe(c.Previous))
 		}
 	}
-	if t.older != nil {
-		table.row(fmt.Sprintf("the log has only grown since the given checkpoint of %d events", t.older.Size))
+	if t.olderCheckpoint != nil {
+		table.row(fmt.Sprintf("the log has only grown since the given checkpoint of %d events", t.olderCheckpoint.Size))
 		if erasures != nil {
 			table.row(fmt.Sprintf("erasures since that checkpoint: %d", *erasures))
 		}
@@ -226,12 +226,12 @@ func (t trust) rows(table *table, c *evidence.Checkpoint, erasures *int) {
 	}
 }
 
-func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
+func verifyArchive(ctx context.Context, p printer, dir string, t trustAnchors) error {
 	if err := archive.Reach(ctx, dir); err != nil {
 		return err
 	}
 	done := showSpinner("verifying")
-	v, err := archive.Verify(ctx, archive.VerifyConfig{Dir: dir, Keys: t.keys, Checkpoint: t.older})
+	v, err := archive.Verify(ctx, archive.VerifyConfig{Dir: dir, Keys: t.keys, Checkpoint: t.olderCheckpoint})
 	done()
 	if err != nil {
 		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // a cancellation or an outage is no evidence of tampering
@@ -259,7 +259,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 			table.row("only a receipt confirms the erasures in " + name + ", and it was not checked: give --key")
 		}
 	})
-	if err == nil && t.older != nil && len(v.UncheckedReceipts) > 0 {
+	if err == nil && t.olderCheckpoint != nil && len(v.UncheckedReceipts) > 0 {
 		return &exitError{exitNothing, "a checkpoint cannot confirm the erasures in " + strings.Join(v.UncheckedReceipts, ", ") + ": give --key too"}
 	}
 	if err == nil && len(v.Unproven) > 0 {
@@ -270,18 +270,18 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 }
 
 // verifyCheckpoint checks the last checkpoint of a log, and returns it with the position that it covers.
-func verifyCheckpoint(ctx context.Context, k viewMaintainer, t trust) (c evidence.Checkpoint, last api.LogCheckpoint, err error) {
-	if last, err = k.Checkpoint(ctx, t.since()); err != nil {
+func verifyCheckpoint(ctx context.Context, k viewMaintainer, t trustAnchors) (c evidence.Checkpoint, last api.LogCheckpoint, err error) {
+	if last, err = k.Checkpoint(ctx, t.olderTreeSize()); err != nil {
 		return c, last, err
 	}
-	if last.Checkpoint == "" && t.older == nil {
+	if last.Checkpoint == "" && t.olderCheckpoint == nil {
 		return c, last, errNoCheckpoint
 	}
 	if c, err = evidence.ParseCheckpoint(last.Checkpoint); t.keys != nil {
 		c, err = t.keys.Open(last.Checkpoint)
 	}
-	if err == nil && t.older != nil {
-		err = c.Extends(*t.older, last.Consistency)
+	if err == nil && t.olderCheckpoint != nil {
+		err = c.Extends(*t.olderCheckpoint, last.Consistency)
 	}
 	if err != nil {
 		return c, last, verificationFailure(err)

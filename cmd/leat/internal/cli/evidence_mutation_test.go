@@ -70,9 +70,9 @@ func TestEvidenceUnderMutation(t *testing.T) {
 	require.NoError(t, err)
 
 	for name, mutate := range map[string]func(*verdicts){
-		"proof":   func(v *verdicts) { mutateProofs(v, proofs, trust{keys, &older}) },
-		"archive": func(v *verdicts) { mutateArchive(v, dir, trust{keys, &older}) },
-		"log":     func(v *verdicts) { mutateLog(v, a, trust{keys, &older}) },
+		"proof":   func(v *verdicts) { mutateProofs(v, proofs, trustAnchors{keys, &older}) },
+		"archive": func(v *verdicts) { mutateArchive(v, dir, trustAnchors{keys, &older}) },
+		"log":     func(v *verdicts) { mutateLog(v, a, trustAnchors{keys, &older}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := &verdicts{t: t}
@@ -165,11 +165,11 @@ func sampler() func(mutation string) bool {
 	}
 }
 
-func mutateProofs(v *verdicts, proofs []string, auditor trust) {
+func mutateProofs(v *verdicts, proofs []string, auditor trustAnchors) {
 	passes := func(text []byte) bool {
 		proof, err := evidence.ParseProof(text)
 		if err == nil {
-			_, err = proof.Verify(auditor.keys, auditor.older)
+			_, err = proof.Verify(auditor.keys, auditor.olderCheckpoint)
 		}
 		return err == nil
 	}
@@ -192,7 +192,7 @@ func mutateProofs(v *verdicts, proofs []string, auditor trust) {
 
 // mutateArchive tampers with a single-file archive in many ways, and checks whether verification notices. It updates
 // the manifest to match each altered file.
-func mutateArchive(v *verdicts, dir string, auditor trust) {
+func mutateArchive(v *verdicts, dir string, auditor trustAnchors) {
 	t := v.t
 	manifest, err := archive.Open(dir)
 	require.NoError(t, err)
@@ -205,7 +205,7 @@ func mutateArchive(v *verdicts, dir string, auditor trust) {
 	}
 	passes := func(name string, content []byte) bool {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
-		_, err := archive.Verify(t.Context(), archive.VerifyConfig{Dir: dir, Keys: auditor.keys, Checkpoint: auditor.older})
+		_, err := archive.Verify(t.Context(), archive.VerifyConfig{Dir: dir, Keys: auditor.keys, Checkpoint: auditor.olderCheckpoint})
 		return err == nil
 	}
 	var fitting []byte
@@ -271,13 +271,13 @@ var changedSQL = map[string]string{
 
 // mutateLog tampers with the rows of the log and its Merkle tree, as the database owner could, and checks whether
 // verification notices.
-func mutateLog(v *verdicts, a *audited, auditor trust) {
+func mutateLog(v *verdicts, a *audited, auditor trustAnchors) {
 	t, ctx, store := v.t, v.t.Context(), eventstore.New(a.pool)
 	passes := func() bool {
-		last, err := store.Checkpoint(ctx, auditor.older.Size)
+		last, err := store.Checkpoint(ctx, auditor.olderCheckpoint.Size)
 		signed, untrusted := auditor.keys.Open(last.Text)
 		digest, missing := eventstore.ParseDigest(last.Digest)
-		if err != nil || untrusted != nil || missing != nil || signed.Extends(*auditor.older, last.Consistency) != nil {
+		if err != nil || untrusted != nil || missing != nil || signed.Extends(*auditor.olderCheckpoint, last.Consistency) != nil {
 			return false
 		}
 		page, err := store.VerifyChain(ctx, eventstore.ChainPoint{}, &digest)

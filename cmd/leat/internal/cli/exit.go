@@ -47,17 +47,17 @@ type exitError struct {
 func (e *exitError) Error() string { return e.text }
 
 var (
-	errDifferent    = &exitError{exitDifferent, "the queue views differ from the log: run leat rebuild"}
-	errBroken       = &exitError{exitDifferent, "the log differs from its seals"}
-	errUnsealed     = &exitError{exitNothing, "nothing of the log is sealed: leat serve --seal 1m seals it regularly, and leat log seal seals it now"}
-	errNotReady     = &exitError{exitFailed, "the broker cannot serve now"}
-	errNotFound     = &exitError{exitNothing, "no message was found"}
-	errNothing      = &exitError{exitNothing, "no message came"}
-	errSomeRefused  = &exitError{exitRefused, "some receipts were refused"}
-	errSomeStay     = &exitError{exitRefused, "some messages stay as they were"}
-	errChanges      = &exitError{exitDifferent, "there are changes: leat config apply makes them"}
-	errImpossible   = &exitError{exitRefused, "some changes are impossible, so leat config apply would make none"}
-	errSomeRejected = &exitError{exitRefused, "some messages were refused"}
+	errViewsDiffer       = &exitError{exitDifferent, "the queue views differ from the log: run leat rebuild"}
+	errChainBroken       = &exitError{exitDifferent, "the log differs from its seals"}
+	errUnsealed          = &exitError{exitNothing, "nothing of the log is sealed: leat serve --seal 1m seals it regularly, and leat log seal seals it now"}
+	errNotReady          = &exitError{exitFailed, "the broker cannot serve now"}
+	errNotFound          = &exitError{exitNothing, "no message was found"}
+	errNoMessage         = &exitError{exitNothing, "no message came"}
+	errSomeRefused       = &exitError{exitRefused, "some receipts were refused"}
+	errSomeUnchanged     = &exitError{exitRefused, "some messages stay as they were"}
+	errChangesPending    = &exitError{exitDifferent, "there are changes: leat config apply makes them"}
+	errImpossibleChanges = &exitError{exitRefused, "some changes are impossible, so leat config apply would make none"}
+	errSomeRejected      = &exitError{exitRefused, "some messages were refused"}
 )
 
 func exitCode(err error) int {
@@ -76,8 +76,8 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-// errorsOnlyOf reports whether err only says that ctx has ended.
-func errorsOnlyOf(ctx context.Context, err error) bool {
+// isOnlyContextError reports whether err only says that ctx has ended.
+func isOnlyContextError(ctx context.Context, err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.Cause(ctx))
 }
 
@@ -96,7 +96,7 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 		fmt.Fprintln(w, "  upgrade the broker; docs/operations/upgrade.md says how")
 		return
 	}
-	if next := archiveStep(cmd, err); next != "" {
+	if next := archiveAdvice(cmd, err); next != "" {
 		fmt.Fprintf(w, "leat: %s\n  %s\n", maskPasswords(err.Error()), next)
 		return
 	}
@@ -121,7 +121,7 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 		text = strings.Replace(text, syntax.Error(), "it is not JSON", 1)
 	}
 	if refused {
-		text = strings.Replace(text, problem.Detail, inFlags(cmd, problem), 1)
+		text = strings.Replace(text, problem.Detail, detailWithFlagNames(cmd, problem), 1)
 	}
 	fmt.Fprintln(w, "leat:", maskPasswords(text))
 	if refused {

@@ -31,7 +31,7 @@ func selectField(cmd *cobra.Command, name string) (*selection, error) {
 	}
 	var first error
 	for _, r := range s.results {
-		_, err := s.path(r.of)
+		_, err := s.path(r.goType)
 		if err == nil {
 			return s, nil
 		}
@@ -60,7 +60,7 @@ func (s *selection) path(t reflect.Type) ([]string, error) {
 	path := strings.Split(name, ".")
 	known := fieldsOf(t)
 	for _, r := range s.results {
-		if r.of != t || r.items == "" || fromTop {
+		if r.goType != t || r.items == "" || fromTop {
 			continue
 		}
 		ofItems := fieldsOf(element(known[r.items]))

@@ -29,9 +29,9 @@ func TestEveryCommandDeclaresItsResult(t *testing.T) {
 	require.Equal(t, slices.Sorted(maps.Keys(names)), slices.Sorted(maps.Keys(results)), "results.go lists every command")
 	for name, declared := range results {
 		for _, r := range declared {
-			require.NotEmpty(t, fieldsOf(r.of), name)
+			require.NotEmpty(t, fieldsOf(r.goType), name)
 			if r.items != "" {
-				require.Contains(t, fieldsOf(r.of), r.items, name)
+				require.Contains(t, fieldsOf(r.goType), r.items, name)
 			}
 		}
 	}

@@ -151,7 +151,7 @@ func linkDeleteCommand(c *cli) *cobra.Command {
 			if err := c.broker.DeleteLink(c.ctx(), id); err != nil {
 				return err
 			}
-			return c.say(struct{}{}, "link %s is deleted", id)
+			return c.printResult(struct{}{}, "link %s is deleted", id)
 		}),
 	}
 }

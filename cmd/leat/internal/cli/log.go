@@ -124,7 +124,7 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, io.ErrClosedPipe):
 		return nil // the reader of the output has closed it
 	case err == nil && last == 0 && !c.json && c.ctx().Err() == nil:
-		c.foundNo("events")
+		c.reportEmpty("events")
 		return nil
 	case err == nil, last == 0, c.ctx().Err() != nil:
 		return err

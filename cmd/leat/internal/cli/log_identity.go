@@ -27,7 +27,7 @@ func logNameCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.say(log, "%s", terminalSafe(log.String()))
+			return c.printResult(log, "%s", terminalSafe(log.String()))
 		}),
 	}
 }

@@ -41,11 +41,11 @@ func logTable(t *table, log api.Log) {
 			events = fmt.Sprint(p.Events)
 		}
 		t.row(fmt.Sprintf("%d-%d", p.From, p.To), events, p.Bytes, cellText(p.FirstAt), cellText(p.LastAt),
-			yes(p.Sealed), yes(p.Archived), pinsText(p.Pins))
+			formatBool(p.Sealed), formatBool(p.Archived), pinsText(p.Pins))
 	}
 }
 
-func yes(is bool) string {
+func formatBool(is bool) string {
 	if is {
 		return "yes"
 	}
@@ -78,7 +78,7 @@ func logSealCommand(c *cli) *cobra.Command {
 				return err
 			}
 			if result.Seal == nil {
-				return c.say(result, "there is nothing to seal")
+				return c.printResult(result, "there is nothing to seal")
 			}
 			return c.show(result, func(t *table) {
 				t.row("sealed", fmt.Sprintf("positions up to %d, at %s", result.Seal.To, cellText(result.Seal.At)))

@@ -120,7 +120,7 @@ func headersInLine(c api.Content) string {
 	for i, name := range pairs {
 		value := string(headers[name])
 		_ = json.Unmarshal(headers[name], &value) // a string loses its quotes, and other values stay JSON
-		pairs[i] = beginning(name) + "=" + beginning(value)
+		pairs[i] = truncateText(name) + "=" + truncateText(value)
 	}
 	return strings.Join(pairs, " ")
 }
@@ -172,5 +172,5 @@ func briefReason(reason, detail, class string) string {
 	if last := errorComesLast.FindStringSubmatch(detail); last != nil {
 		detail = "… " + strings.TrimSpace(last[1])
 	}
-	return beginning(reasonText(reason, detail, class))
+	return truncateText(reasonText(reason, detail, class))
 }

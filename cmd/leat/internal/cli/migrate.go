@@ -82,9 +82,9 @@ func migrateCommand(c *cli) *cobra.Command {
 		}
 		response := migration{From: result.From, To: result.To, Functions: result.Functions}
 		if result.From == result.To && !result.Functions {
-			return c.printer(cmd).say(response, "the schema is at version %d already", result.To)
+			return c.printer(cmd).printResult(response, "the schema is at version %d already", result.To)
 		}
-		return c.printer(cmd).say(response, "the schema went from version %d to %d", result.From, result.To)
+		return c.printer(cmd).printResult(response, "the schema went from version %d to %d", result.From, result.To)
 	}
 	return cmd
 }

@@ -56,7 +56,7 @@ func mirrorListCommand(c *cli) *cobra.Command {
 				t.list("mirrors", "MIRROR", "SOURCE", "TARGET", "NEXT", "LAG", "FAILURE")
 				for i := range mirrors {
 					m := &mirrors[i]
-					t.row(m.Mirror, mirrored(m), terminalSafe(m.Target), m.Next, lagOf(m.Lag, m.Lost), orNone(m.Failure))
+					t.row(m.Mirror, mirrorSourceText(m), terminalSafe(m.Target), m.Next, lagOf(m.Lag, m.Lost), orNone(m.Failure))
 				}
 			})
 		}),
@@ -98,12 +98,12 @@ func mirrorStopCommand(c *cli) *cobra.Command {
 			if err := c.broker.DeleteMirror(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
-			return c.say(struct{}{}, "mirror %s has stopped", c.args[0])
+			return c.printResult(struct{}{}, "mirror %s has stopped", c.args[0])
 		}),
 	}
 }
 
-func mirrored(m *api.Mirror) string {
+func mirrorSourceText(m *api.Mirror) string {
 	if m.Log {
 		return "(the log)"
 	}
@@ -117,7 +117,7 @@ func (c *call) mirror(m *api.Mirror, err error) error {
 	}
 	return c.show(m, func(t *table) {
 		t.row("mirror", m.Mirror)
-		t.row("source", mirrored(m))
+		t.row("source", mirrorSourceText(m))
 		t.row("target", terminalSafe(m.Target))
 		t.row("next", m.Next)
 		t.row("lag", lagOf(m.Lag, m.Lost))

@@ -83,16 +83,16 @@ func (p printer) show(value any, people func(t *table)) error {
 		return fmt.Errorf("write output: %w", err)
 	}
 	if t.emptyNoun != "" {
-		p.foundNo(t.emptyNoun)
+		p.reportEmpty(t.emptyNoun)
 	}
 	return nil
 }
 
-// foundNo says that a list is empty. It writes to stderr, because programs count the lines on stdout.
-func (p printer) foundNo(items string) { fmt.Fprintln(p.errs, "leat: found no", items) }
+// reportEmpty says that a list is empty. It writes to stderr, because programs count the lines on stdout.
+func (p printer) reportEmpty(items string) { fmt.Fprintln(p.errs, "leat: found no", items) }
 
-// say prints a result as one formatted sentence, or prints value if JSON or --field output is requested.
-func (p printer) say(value any, format string, args ...any) error {
+// printResult prints a result as one formatted sentence, or prints value if JSON or --field output is requested.
+func (p printer) printResult(value any, format string, args ...any) error {
 	return p.show(value, func(t *table) { t.row(fmt.Sprintf(format, args...)) })
 }
 
@@ -172,11 +172,11 @@ func preview(c api.Content) string {
 	if !utf8.Valid(payload) {
 		return fmt.Sprintf("(%d bytes)", len(payload))
 	}
-	return beginning(string(payload))
+	return truncateText(string(payload))
 }
 
-// beginning shows the beginning of a text that may be long.
-func beginning(text string) string {
+// truncateText shows the beginning of a text that may be long.
+func truncateText(text string) string {
 	runes := 0
 	for i := range text {
 		if runes == previewRunes {

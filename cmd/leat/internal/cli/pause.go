@@ -42,11 +42,11 @@ func (c *call) pause(reason string) error {
 	if err := c.field.check(api.Channel{}); err != nil {
 		return err
 	}
-	switch before, _ := c.lookAtChannel(); {
+	switch before, _ := c.fetchChannelForHint(); {
 	case reason == "" && before.Kind == "queue" && pausedFor(before) == "":
-		c.note("%s was not paused", before.Name)
+		c.printNote("%s was not paused", before.Name)
 	case reason != "" && before.Kind == "queue" && pausedFor(before) != "":
-		c.note("%s was paused already (%s)", before.Name, terminalSafe(pausedFor(before)))
+		c.printNote("%s was paused already (%s)", before.Name, terminalSafe(pausedFor(before)))
 	}
 	channel, err := c.broker.AlterChannel(c.ctx(), c.args[0], api.ChannelPatch{Policy: api.PolicyPatch{Paused: &reason}})
 	if err != nil {

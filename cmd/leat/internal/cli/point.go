@@ -123,7 +123,7 @@ func pointDeleteCommand(c *cli) *cobra.Command {
 			if err := c.broker.DeletePoint(c.ctx(), c.args[0], c.args[1]); err != nil {
 				return err
 			}
-			return c.say(struct{}{}, "point %s of %s is deleted", c.args[1], c.args[0])
+			return c.printResult(struct{}{}, "point %s of %s is deleted", c.args[1], c.args[0])
 		}),
 	}
 }
@@ -165,8 +165,8 @@ func lagOf(lag, lost int64) any {
 	return fmt.Sprintf("%d (%d lost)", lag, lost)
 }
 
-// haltOf tells a point that has stopped at a poison message from one that somebody has paused.
-func haltOf(p *api.Point) string {
+// haltText tells a point that has stopped at a poison message from one that somebody has paused.
+func haltText(p *api.Point) string {
 	if _, stopped := (eventstore.Point{Paused: p.Paused}).StoppedAt(); stopped {
 		return "stopped"
 	}
@@ -177,7 +177,7 @@ func pointState(p *api.Point) string {
 	if p.Paused == "" {
 		return emptyCell
 	}
-	return haltOf(p) + ": " + terminalSafe(p.Paused)
+	return haltText(p) + ": " + terminalSafe(p.Paused)
 }
 
 // point shows a point, unless there was an error.
@@ -200,7 +200,7 @@ func (c *call) point(p *api.Point, err error) error {
 			t.row("match", matchText(*p.Match))
 		}
 		if p.Paused != "" {
-			t.row(haltOf(p), terminalSafe(p.Paused))
+			t.row(haltText(p), terminalSafe(p.Paused))
 		}
 		if p.ParkIn != "" {
 			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))

@@ -36,7 +36,7 @@ func pollCommand(c *cli) *cobra.Command {
 			return err
 		}
 		if len(deliveries) == 0 {
-			return errNothing
+			return errNoMessage
 		}
 		return nil
 	})

@@ -13,12 +13,12 @@ import (
 
 // showSpinner shows a spinner on a terminal.
 func showSpinner(what string) (done func()) {
-	_, done = count(what)
+	_, done = showCounter(what)
 	return done
 }
 
-// count shows on a terminal how much work is done. The total is not known.
-func count(what string, options ...progressbar.Option) (add func(int), done func()) {
+// showCounter shows on a terminal how much work is done. The total is not known.
+func showCounter(what string, options ...progressbar.Option) (add func(int), done func()) {
 	if !term.IsTerminal(int(os.Stderr.Fd())) {
 		return func(int) {}, func() {}
 	}
@@ -27,7 +27,7 @@ func count(what string, options ...progressbar.Option) (add func(int), done func
 	return func(n int) { _ = bar.Add(n) }, func() { _ = bar.Finish() }
 }
 
-const lookInterval = 200 * time.Millisecond
+const progressInterval = 200 * time.Millisecond
 
 // pollProgress shows a progress bar on a terminal until done is called. It polls look for the progress.
 func pollProgress(ctx context.Context, what string, look func(context.Context) (done, total int64, err error)) (done func()) {
@@ -39,7 +39,7 @@ func pollProgress(ctx context.Context, what string, look func(context.Context) (
 	drawing.Go(func() {
 		bar := progressbar.NewOptions64(1, append(barOptions(what), progressbar.OptionSetPredictTime(true))...)
 		defer func() { _ = bar.Finish() }() // if the terminal fails, nothing can be shown
-		tick := time.NewTicker(lookInterval)
+		tick := time.NewTicker(progressInterval)
 		defer tick.Stop()
 		for {
 			select {

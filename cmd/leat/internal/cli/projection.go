@@ -28,9 +28,9 @@ func projectionCommand(c *cli) *cobra.Command {
 					return err
 				}
 				if !result.Changed {
-					return c.say(result, "%s", same)
+					return c.printResult(result, "%s", same)
 				}
-				return c.say(result, "%s", done)
+				return c.printResult(result, "%s", done)
 			}),
 		}
 		cmd.AddCommand(verbs)

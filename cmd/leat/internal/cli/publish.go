@@ -117,8 +117,8 @@ func (f *publishFlags) addContent(flags *pflag.FlagSet) {
 	flags.StringVarP(&f.file, "file", "f", "", "file with the payload")
 }
 
-// notWithLines are flags that --ndjson excludes, because the lines have these fields.
-var notWithLines = []string{
+// flagsExcludedByNDJSON are flags that --ndjson excludes, because the lines have these fields.
+var flagsExcludedByNDJSON = []string{
 	"key", "header", "headers", "priority", "delay", "deliver-at", "ttl", "expires-at", "dedup-id", "content-type", "expected-version",
 }
 
@@ -150,7 +150,7 @@ func (f *publishFlags) check(c *call) error {
 	if f.headers != "" && len(f.header) > 0 {
 		return wrongUsage(c.cmd, "give --header or --headers, not both")
 	}
-	for _, name := range notWithLines {
+	for _, name := range flagsExcludedByNDJSON {
 		if f.ndjson && changed(name) {
 			return wrongUsage(c.cmd, "--%s does not go with --ndjson: write it into the lines", name)
 		}
@@ -197,7 +197,7 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 		c.noteUnroutable(1)
 	}
 	if !c.json && f.contentType == "" && isJSONLines(payload) {
-		c.note("all lines are in this one message; --lines publishes a message for each line")
+		c.printNote("all lines are in this one message; --lines publishes a message for each line")
 	}
 	return nil
 }

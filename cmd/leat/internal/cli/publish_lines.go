@@ -50,7 +50,7 @@ type publishTotals struct {
 func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error {
 	reader := bufio.NewReaderSize(literal.TextReader(in), 1<<16)
 	began := time.Now()
-	add, done := count("publishing", progressbar.OptionShowCount(), progressbar.OptionShowIts())
+	add, done := showCounter("publishing", progressbar.OptionShowCount(), progressbar.OptionShowIts())
 	defer done()
 	var sum publishTotals
 	for line := 0; ; {
@@ -69,10 +69,10 @@ func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error 
 	}
 	done()
 	if sum == (publishTotals{}) {
-		c.note("the input has no lines")
+		c.printNote("the input has no lines")
 	}
 	if !c.json {
-		err := c.say(nil, "published %s in %s, %d of them duplicates, up to position %d",
+		err := c.printResult(nil, "published %s in %s, %d of them duplicates, up to position %d",
 			quantity(sum.published, "message"), time.Since(began).Round(time.Millisecond), sum.duplicates, sum.position)
 		if err != nil {
 			return err

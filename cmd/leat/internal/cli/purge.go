@@ -32,9 +32,9 @@ func purgeCommand(c *cli) *cobra.Command {
 			return err
 		}
 		if purged == 0 {
-			return c.say(api.PurgeResult{}, "0 messages removed: %s", c.whyNotPurged())
+			return c.printResult(api.PurgeResult{}, "0 messages removed: %s", c.whyNotPurged())
 		}
-		return c.say(api.PurgeResult{Purged: purged}, "%s removed", quantity(purged, "message"))
+		return c.printResult(api.PurgeResult{Purged: purged}, "%s removed", quantity(purged, "message"))
 	})
 	return cmd
 }

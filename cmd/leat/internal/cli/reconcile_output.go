@@ -17,9 +17,9 @@ import (
 // is printed page by page. JSON output is a single object, so its lists are buffered, spilling to temporary files.
 type reconcileOutput struct {
 	printer
-	ofList bool // --field selects from the list of missing, repeated or late messages
-	begun  bool // the table header has been printed
-	spools [3]spool
+	selectsFromList bool // --field selects from the list of missing, repeated or late messages
+	headerPrinted   bool // the table header has been printed
+	spools          [3]spool
 }
 
 func (c *call) reconcileOutput() (*reconcileOutput, error) {
@@ -29,14 +29,14 @@ func (c *call) reconcileOutput() (*reconcileOutput, error) {
 		if err != nil {
 			return nil, err
 		}
-		out.ofList = slices.Contains(differenceNames[:], path[0])
+		out.selectsFromList = slices.Contains(differenceNames[:], path[0])
 	}
 	return out, nil
 }
 
 func (o *reconcileOutput) page(page *api.Reconciliation) error {
 	switch {
-	case o.ofList:
+	case o.selectsFromList:
 		return o.show(page, nil)
 	case o.field != nil:
 		return nil
@@ -69,8 +69,8 @@ func (o *reconcileOutput) rows(page *api.Reconciliation) error {
 	}
 	for i, list := range differencesOf(page) {
 		for _, m := range list {
-			if !o.begun {
-				o.begun = true
+			if !o.headerPrinted {
+				o.headerPrinted = true
 				row("MESSAGE", "TIME", "STATE", "DIFFERENCE", "EFFECTS")
 			}
 			effects := cmp.Or(api.FormatCauses(m.Effects), emptyCell)
@@ -86,9 +86,9 @@ func (o *reconcileOutput) rows(page *api.Reconciliation) error {
 
 func (o *reconcileOutput) end(total *reconcileTotal) error {
 	switch {
-	case o.ofList:
+	case o.selectsFromList:
 		return nil
-	case o.begun:
+	case o.headerPrinted:
 		fmt.Fprintln(o.out)
 		fallthrough
 	case o.field != nil || !o.json:

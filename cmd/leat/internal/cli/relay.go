@@ -99,7 +99,7 @@ func relayDeleteCommand(c *cli) *cobra.Command {
 			if err := c.broker.DeleteRelay(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
-			return c.say(struct{}{}, "relay %s is deleted", c.args[0])
+			return c.printResult(struct{}{}, "relay %s is deleted", c.args[0])
 		}),
 	}
 }

@@ -140,7 +140,7 @@ func republishResumeCommand(c *cli) *cobra.Command {
 
 // republish runs a republish and shows its progress.
 func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, error)) error {
-	progress, done := count("republish", progressbar.OptionShowIts())
+	progress, done := showCounter("republish", progressbar.OptionShowIts())
 	var last api.Republish
 	republish, err := run(func(r api.Republish) {
 		progress(int(r.Messages - last.Messages))
@@ -164,7 +164,7 @@ func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, 
 		fmt.Fprintln(c.errs, "leat: the newest effects are not counted:", behindReasons[p.Behind])
 	}
 	if err == nil && republish.ID != 0 && republish.Gone > 0 {
-		return errSomeStay
+		return errSomeUnchanged
 	}
 	return err
 }

@@ -28,13 +28,13 @@ const (
 // because a copy requires its original to be in the log.
 type archivedRepublish struct {
 	*call
-	request *api.RepublishRequest
-	result  api.Republish
-	target  api.Channel
-	log     archive.Comparison
-	caused  bool             // each new message records the archived original as its cause
-	foreign eventstore.LogID // the log of the archive, if that is known and is not the broker's
-	count   func(int)
+	request      *api.RepublishRequest
+	result       api.Republish
+	target       api.Channel
+	log          archive.Comparison
+	recordsCause bool             // each new message records the archived original as its cause
+	foreign      eventstore.LogID // the log of the archive, if that is known and is not the broker's
+	count        func(int)
 
 	batch []api.Message
 	bytes int
@@ -66,10 +66,10 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if err != nil {
 		return err
 	}
-	r.caused = r.log.Same && slices.Contains(session.Features, api.FeatureCauses)
+	r.recordsCause = r.log.Same && slices.Contains(session.Features, api.FeatureCauses)
 	r.result = api.Republish{Source: request.Source, Target: request.Target, Rate: request.Rate, StartedAt: time.Now().UTC()}
 	var done func()
-	r.count, done = count("republish", progressbar.OptionShowIts())
+	r.count, done = showCounter("republish", progressbar.OptionShowIts())
 	ctx, skipped := archive.SkipDamaged(c.ctx())
 	if r.result.From, r.result.To, err = queries.OfArchive(reader).PastMessages(ctx, filter, r.add); err == nil {
 		err = r.flush()
@@ -117,7 +117,7 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 	if r.target.Kind != "stream" && r.target.Mode != "fifo" { // streams and FIFO queues reject priorities
 		message.Priority = m.Priority
 	}
-	if r.caused {
+	if r.recordsCause {
 		message.CausedBy = []eventstore.MessageID{m.ID}
 	} else if r.foreign != "" {
 		message.Headers = withForeignCause(m.Headers, r.foreign, m.ID)
@@ -181,7 +181,7 @@ func (r *archivedRepublish) report() error {
 	}
 	err := r.show(result, func(t *table) { t.row(text) })
 	if err == nil && !r.request.DryRun && result.Gone > 0 {
-		return errSomeStay
+		return errSomeUnchanged
 	}
 	return err
 }

@@ -48,7 +48,7 @@ func restoreCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&from.Reseal, "reseal", false, "accept events that do not match their seals, and drop the seals from there on")
 	flags.BoolVar(&from.SkipDamaged, "skip-damaged", false, "go on without the events of missing or damaged files, which leaves a gap in the log")
 	flags.StringVar(&config.TokenFile, "new-token-file", "", "file for a new token of an administrator, if there are users (default: admin.token in --data, or in the current folder)")
-	flags.Var(parsed(&from.PseudonymKey, "", readPseudonymKey), "pseudonym-key",
+	flags.Var(newParsedFlag(&from.PseudonymKey, "", readPseudonymKey), "pseudonym-key",
 		"file with the pseudonym key of the original database, so that erased keys keep their versions")
 	selectors(cmd, "archive", "until")
 	selectOnce(cmd, "database-url", "data")

@@ -10,8 +10,8 @@ import (
 
 // result is a type that a command prints with -o json.
 type result struct {
-	of    reflect.Type
-	items string // for a list result, the field that holds the items
+	goType reflect.Type
+	items  string // for a list result, the field that holds the items
 }
 
 func objectOf[T any]() []result { return listOf[T]("") }

@@ -45,7 +45,7 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 	if err == nil {
 		return exitOK
 	}
-	if ctx.Err() != nil && errorsOnlyOf(ctx, err) {
+	if ctx.Err() != nil && isOnlyContextError(ctx, err) {
 		return exitInterrupted
 	}
 	c.printError(errs, ran, err)

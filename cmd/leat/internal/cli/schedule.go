@@ -119,7 +119,7 @@ func scheduleDeleteCommand(c *cli) *cobra.Command {
 			if err := c.broker.DeleteSchedule(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
-			return c.say(struct{}{}, "schedule %s is deleted", c.args[0])
+			return c.printResult(struct{}{}, "schedule %s is deleted", c.args[0])
 		}),
 	}
 }

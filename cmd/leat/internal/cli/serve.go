@@ -37,7 +37,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.TLSCert, "tls-cert", "", "PEM file with the broker's TLS certificate; reloaded when it changes")
 	flags.StringVar(&config.TLSKey, "tls-key", "", "file with the certificate's private key")
 	flags.StringVar(&config.TLSClientCA, "tls-client-ca", "", "PEM file with client CAs for mutual TLS; a certificate authenticates the user with its common name")
-	flags.Var(parsed(&config.Issuer.URL, "", parseIssuer), "oidc-issuer", "URL of the OIDC issuer for single sign-on; its tokens have the rights of the users with one of their claims")
+	flags.Var(newParsedFlag(&config.Issuer.URL, "", parseIssuer), "oidc-issuer", "URL of the OIDC issuer for single sign-on; its tokens have the rights of the users with one of their claims")
 	flags.StringVar(&config.Issuer.Client, "oidc-client", "leat", "OIDC client ID; tokens must have it as an audience")
 	flags.StringVar(&config.Issuer.SecretFile, "oidc-secret-file", "", "file with the OIDC client secret, if any; browsers need it to log in")
 	flags.StringVar(&config.Issuer.Name, "oidc-name", "sub", "claim that identifies users in the log, such as email; with several, separated by commas, the first that a token has")
@@ -50,36 +50,36 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of an embedded one")
 	flags.StringVar(&config.DirectURL, "direct-url", "", "URL of the same database without a transaction pooler, for migrations, replication and LISTEN (default: --database-url)")
 	flags.StringVar(&config.ReplicaURL, "replica-url", "", "URL of a read replica for audits and other log-only queries; they fall back to the primary while it is unavailable or lagging")
-	flags.Var(parsed(&config.Tail, server.TailAuto, oneOf(server.TailAuto, server.TailWAL, server.TailNotify)), "tail",
+	flags.Var(newParsedFlag(&config.Tail, server.TailAuto, oneOf(server.TailAuto, server.TailWAL, server.TailNotify)), "tail",
 		"how the broker learns of new messages in streams: wal (from the write-ahead log), notify (by LISTEN), or auto: wal while streams are read and the server allows it")
-	flags.Var(parsed(&config.Decoder, replication.PgOutput, oneOf(replication.PgOutput, replication.Wal2JSON)), "decoder",
+	flags.Var(newParsedFlag(&config.Decoder, replication.PgOutput, oneOf(replication.PgOutput, replication.Wal2JSON)), "decoder",
 		"logical decoding output plugin: pgoutput or wal2json")
 	projections := flags.Bool("projections", true, "compute the statistics and other projections; one broker of a database is enough")
-	flags.Var(parsed(&config.Origins, "", listParser(httpapi.ParseOrigins)), "allow-origin", "origins whose pages may subscribe and consume, such as "+
+	flags.Var(newParsedFlag(&config.Origins, "", listParser(httpapi.ParseOrigins)), "allow-origin", "origins whose pages may subscribe and consume, such as "+
 		"https://shop.example or http://localhost:*, separated by commas; default: the broker's own host")
-	flags.Var(parsed(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names of the broker that clients may use, such as leat.example, "+
+	flags.Var(newParsedFlag(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names of the broker that clients may use, such as leat.example, "+
 		"separated by commas; localhost and IP addresses always work")
 	durable := flags.Bool("durable-views", false, "deprecated: the queue views always survive a crash of PostgreSQL")
 	flags.Lookup("durable-views").Hidden = true
-	flags.Var(parsed(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing. With a signing key, the default is 1m")
+	flags.Var(newParsedFlag(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing. With a signing key, the default is 1m")
 	flags.StringVar(&config.SigningKey, "signing-key", "", "file with the keys that sign checkpoints, from leat signing-key create "+
 		"(default: signing.key in --data, which a new installation gets)")
-	flags.Var(parsed(&config.Retention, "0", parseAge), "log-retention", "minimum retention of log events, such as 2160h; the broker drops older partitions "+
+	flags.Var(newParsedFlag(&config.Retention, "0", parseAge), "log-retention", "minimum retention of log events, such as 2160h; the broker drops older partitions "+
 		"when nothing needs them any more (see leat log partitions); 0: forever")
-	flags.Var(parsed(&config.Partition, "0", parseAge), "log-partition-age", "how long new events go to the same partition of the log; "+
+	flags.Var(newParsedFlag(&config.Partition, "0", parseAge), "log-partition-age", "how long new events go to the same partition of the log; "+
 		"0: a quarter of --log-retention, from an hour to a week; retention drops whole partitions, and a partition also ends when it is full")
-	flags.Var(parsed(&config.InputBudget, "96MiB", parseInputBudget), "input-budget", "limit on in-flight input across all connections; "+
+	flags.Var(newParsedFlag(&config.InputBudget, "96MiB", parseInputBudget), "input-budget", "limit on in-flight input across all connections; "+
 		"one AMQP connection may use half of it")
-	flags.Var(parsed(&config.DiskBudget, "0", parseBytes), "disk-budget", "maximum database size, such as 200GB; "+
+	flags.Var(newParsedFlag(&config.DiskBudget, "0", parseBytes), "disk-budget", "maximum database size, such as 200GB; "+
 		"0: as large as the disk of the embedded PostgreSQL, or unlimited on another server")
-	flags.Var(parsed(&config.DiskReserve, "5", parsePercent), "disk-reserve", "percent of the disk, but 1 to 4 GiB, or of the budget, that must stay free; "+
+	flags.Var(newParsedFlag(&config.DiskReserve, "5", parsePercent), "disk-reserve", "percent of the disk, but 1 to 4 GiB, or of the budget, that must stay free; "+
 		"the broker refuses publishes while less is free")
 	flags.BoolVar(&config.Archived, "log-retention-archived", false, "with --log-retention: keep events that leat archive has not archived yet")
 	flags.StringVar(&config.Archive, "archive", "", "archive the log continuously to this directory or s3://bucket/prefix; "+
 		"retention on all brokers of the database then drops only what is archived, until one starts with --archive off")
-	flags.Var(parsed(&config.ArchiveInterval, "1h", parseAge), "archive-interval", "with --archive: how long an event waits for the archive at most; each run adds a file")
+	flags.Var(newParsedFlag(&config.ArchiveInterval, "1h", parseAge), "archive-interval", "with --archive: how long an event waits for the archive at most; each run adds a file")
 	var level slog.Level
-	flags.Var(parsed(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
+	flags.Var(newParsedFlag(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
 	fromEnvironment(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")

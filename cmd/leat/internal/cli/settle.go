@@ -128,7 +128,7 @@ func (c *cli) settle(do func(c *call, receipts []string) (api.SettleResult, erro
 			}
 		}
 		result.Failed = append(refused, result.Failed...)
-		if err := c.show(result, func(t *table) { settled(t, result) }); err != nil {
+		if err := c.show(result, func(t *table) { settleTable(t, result) }); err != nil {
 			return err
 		}
 		if len(result.Failed) > 0 {
@@ -185,7 +185,7 @@ func (c *call) receiptsForMessages(given []string) (receipts []string, refused [
 	return receipts, refused, nil
 }
 
-func settled(t *table, r api.SettleResult) {
+func settleTable(t *table, r api.SettleResult) {
 	text := fmt.Sprintf("%d settled", r.Settled)
 	if r.LeaseUntil != nil {
 		text = fmt.Sprintf("%d extended until %s", r.Settled, cellText(r.LeaseUntil))

@@ -77,13 +77,13 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 	config.OnSubscribed = func(f api.SubscribedFrame) { n.connected(fmt.Sprintf("at offset %d", f.Next)) }
 	config.OnPaused = func(reason string) {
 		if reason == "" {
-			n.say("point %s was resumed", config.Point)
+			n.printf("point %s was resumed", config.Point)
 		} else {
-			n.say("waiting: point %s is paused: %s", config.Point, terminalSafe(reason))
+			n.printf("waiting: point %s is paused: %s", config.Point, terminalSafe(reason))
 		}
 	}
 	if !c.json {
-		config.OnAssigned = func(partitions []int) { n.say("partitions %d", partitions) }
+		config.OnAssigned = func(partitions []int) { n.printf("partitions %d", partitions) }
 	}
 	printed := 0
 	handle := func(_ context.Context, batch []client.Message) error {
@@ -168,21 +168,21 @@ type connectionNotices struct {
 	disconnected bool
 }
 
-func (n *connectionNotices) say(format string, args ...any) {
+func (n *connectionNotices) printf(format string, args ...any) {
 	fmt.Fprintf(n.to, "leat: "+format+"\n", args...)
 }
 
 // lost reports a lost connection once, and not after each try to connect.
 func (n *connectionNotices) lost(err error, _ time.Duration) {
 	if !n.disconnected {
-		n.say("%v; connecting again", err)
+		n.printf("%v; connecting again", err)
 	}
 	n.disconnected = true
 }
 
 func (n *connectionNotices) connected(where string) {
 	if n.disconnected {
-		n.say("connected again, %s", where)
+		n.printf("connected again, %s", where)
 	}
 	n.disconnected = false
 }

@@ -19,16 +19,16 @@ import (
 type escaper struct {
 	to io.Writer
 
-	mu   sync.Mutex
-	rest []byte // a character that the last write left incomplete
+	mu          sync.Mutex
+	partialRune []byte // a character that the last write left incomplete
 }
 
 func (e *escaper) Write(p []byte) (int, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	text := p
-	if len(e.rest) > 0 {
-		text, e.rest = slices.Concat(e.rest, p), nil
+	if len(e.partialRune) > 0 {
+		text, e.partialRune = slices.Concat(e.partialRune, p), nil
 	}
 	if slices.ContainsFunc(text, func(c byte) bool { return c > '~' || c < ' ' && c != '\n' }) {
 		text = e.escape(text)
@@ -52,7 +52,7 @@ func (e *escaper) escape(text []byte) []byte {
 			safe = utf8.AppendRune(safe, r)
 		}
 	}
-	e.rest = slices.Clone(text)
+	e.partialRune = slices.Clone(text)
 	return safe
 }
 

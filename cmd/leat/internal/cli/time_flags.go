@@ -22,17 +22,17 @@ type timeFlag struct {
 // age returns the flag's relative value, such as 2h for two hours ago, or 0 if an absolute time was given.
 func (m *timeFlag) age() time.Duration { return m.ago }
 
-// countBack resolves a relative flag value, such as 2h, to the time that long before now.
-func (m *timeFlag) countBack(now time.Time) { m.Time = now.Add(-m.ago) }
+// resolveRelative resolves a relative flag value, such as 2h, to the time that long before now.
+func (m *timeFlag) resolveRelative(now time.Time) { m.Time = now.Add(-m.ago) }
 
-// countBack resolves all time flags that were given as relative values, such as 2h for two hours ago, to absolute
+// resolveRelativeTimes resolves all time flags that were given as relative values, such as 2h for two hours ago, to absolute
 // times.
-func (c *call) countBack() (err error) {
+func (c *call) resolveRelativeTimes() (err error) {
 	var now time.Time
 	c.cmd.Flags().Visit(func(f *pflag.Flag) {
 		m, ok := valueOf(f).(interface {
 			age() time.Duration
-			countBack(now time.Time)
+			resolveRelative(now time.Time)
 		})
 		if !ok || m.age() == 0 || err != nil {
 			return
@@ -40,7 +40,7 @@ func (c *call) countBack() (err error) {
 		if now.IsZero() {
 			now, err = c.now()
 		}
-		m.countBack(now)
+		m.resolveRelative(now)
 	})
 	return err
 }

@@ -36,7 +36,7 @@ func tokenCreateCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.say(token, "%s", token.Token)
+		return c.printResult(token, "%s", token.Token)
 	})
 	return cmd
 }
@@ -49,7 +49,7 @@ func tokenRevokeCommand(c *cli) *cobra.Command {
 			if err := c.broker.RevokeToken(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
-			return c.say(struct{}{}, "token %s is revoked", c.args[0])
+			return c.printResult(struct{}{}, "token %s is revoked", c.args[0])
 		}),
 	}
 }

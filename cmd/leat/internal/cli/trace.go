@@ -122,8 +122,8 @@ func (c *call) completeHistory(m *api.LineageMessage) error {
 	return nil
 }
 
-// extendsAgain reports whether two events extend a lease for the same consumer.
-func extendsAgain(a, b api.Event) bool {
+// isRepeatedExtension reports whether two events extend a lease for the same consumer.
+func isRepeatedExtension(a, b api.Event) bool {
 	return a.Kind == string(eventstore.MessageExtended) && b.Kind == a.Kind && b.Actor == a.Actor
 }
 
@@ -133,7 +133,7 @@ func familyTable(t *table, family api.Lineage) {
 		name := strings.Repeat("  ", m.Depth) + m.MessageID.String()
 		run := 0
 		for i, e := range m.Events {
-			if run++; i+1 < len(m.Events) && extendsAgain(e, m.Events[i+1]) {
+			if run++; i+1 < len(m.Events) && isRepeatedExtension(e, m.Events[i+1]) {
 				continue
 			}
 			text := describeEvent(m, e)
@@ -243,9 +243,9 @@ func describeEvent(m api.LineageMessage, e api.Event) string {
 	case eventstore.MessageDeadLettered:
 		return "dead-lettered"
 	case eventstore.MessageRouted:
-		return routedFor(e)
+		return routeCauseText(e)
 	case eventstore.MessageRecovered:
-		return recovered(e) + dueAndExpiryText(e)
+		return recoveredText(e) + dueAndExpiryText(e)
 	case eventstore.MessageRedriven:
 		data, _ := dataOf(e)
 		if data.Correction != 0 {
@@ -311,7 +311,7 @@ func dataOf(e api.Event) (data eventData, ok bool) {
 	return data, len(e.Data) == 0 || json.Unmarshal(e.Data, &data) == nil
 }
 
-func routedFor(e api.Event) string {
+func routeCauseText(e api.Event) string {
 	data, _ := dataOf(e)
 	switch data.Cause {
 	case "dead_letter":
@@ -325,7 +325,7 @@ func routedFor(e api.Event) string {
 	}
 }
 
-func recovered(e api.Event) string {
+func recoveredText(e api.Event) string {
 	data, _ := dataOf(e)
 	if data.Admitted {
 		return "recovered, while its circuit is not closed"

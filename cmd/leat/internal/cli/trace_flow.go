@@ -78,7 +78,7 @@ func flowTable(t *table, flow api.Flow) {
 	t.row("MESSAGE", "CHANNEL", "TIME", "WAITED", "TOOK", "STATE", "SOURCE", "KEY", "PUBLISHER", "CONTENT")
 	for _, line := range drawTree(nodes) {
 		m := flow.Messages[line.index]
-		waited, took := between(&m.PublishedAt, cmp.Or(m.DeliveredAt, m.SettledAt)), between(m.DeliveredAt, m.SettledAt)
+		waited, took := elapsedText(&m.PublishedAt, cmp.Or(m.DeliveredAt, m.SettledAt)), elapsedText(m.DeliveredAt, m.SettledAt)
 		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), sourceText(derivationText(m.Via), m.ParentMessageID, m.CausedBy),
 			orNone(m.RoutingKey), orNone(m.Publisher), flowContent(m))
 	}
@@ -92,10 +92,10 @@ func flowContent(m api.FlowMessage) string {
 	if m.Erased {
 		return "(erased)"
 	}
-	return beginning(cmp.Or(m.Type, m.Preview, emptyCell))
+	return truncateText(cmp.Or(m.Type, m.Preview, emptyCell))
 }
 
-func between(from, to *time.Time) string {
+func elapsedText(from, to *time.Time) string {
 	if from == nil || to == nil {
 		return emptyCell
 	}

@@ -26,7 +26,7 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 	if err != nil {
 		return err
 	}
-	own, err := c.broker.Proof(c.ctx(), id, t.since())
+	own, err := c.broker.Proof(c.ctx(), id, t.olderTreeSize())
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 	}
 	withheld := 0
 	for _, part := range proof.Proofs {
-		withheld += withholding(*part)
+		withheld += countWithheld(*part)
 	}
 	return c.saveProof(proof, withheld)
 }
@@ -70,12 +70,12 @@ func otherMessages(n int, of eventstore.MessageID) string {
 // shownCauses is the maximum number of missing causes that the verifier lists in a table.
 const shownCauses = 10
 
-func verifyFlowProof(p printer, text []byte, t trust) error {
+func verifyFlowProof(p printer, text []byte, t trustAnchors) error {
 	proof, err := evidence.ParseFlowProof(text)
 	if err != nil {
 		return notAProof(text, err)
 	}
-	v, err := proof.Verify(t.keys, t.older)
+	v, err := proof.Verify(t.keys, t.olderCheckpoint)
 	if err != nil {
 		return verificationFailure(fmt.Errorf("the proof is not valid: %w", err))
 	}

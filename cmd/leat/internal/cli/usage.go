@@ -70,16 +70,16 @@ func (c *cli) checkUsage(cmd *cobra.Command) {
 	}
 }
 
-// otherWords maps the command names of other brokers and tools to leat's, for suggestions.
-var otherWords = map[string]string{
+// commandSynonyms maps the command names of other brokers and tools to leat's, for suggestions.
+var commandSynonyms = map[string]string{
 	"channel": "queue queues stream streams exchange exchanges topic topics list ls declare create",
 	"publish": "send pub produce enqueue", "poll": "get receive", "tail": "subscribe sub follow", "link": "bind binding bindings",
 	"context": "login", "serve": "start run server", "declare": "create add new", "create": "declare add new", "save": "add create set",
 	"delete": "remove rm drop", "list": "ls", "show": "info describe", "alter": "update edit set", "use": "select switch",
 }
 
-// otherFlags maps commonly guessed flag names to the real flags, for suggestions.
-var otherFlags = map[string]string{
+// flagSynonyms maps commonly guessed flag names to the real flags, for suggestions.
+var flagSynonyms = map[string]string{
 	"channel": "to", "target": "to", "queue": "to", "archive": "to", "topic": "pattern", "fifo": "mode", "stream": "kind", "jsonl": "lines",
 	"dead-letter": "action", "discard": "action", "requeue": "action",
 }
@@ -112,7 +112,7 @@ func flagFault(cmd *cobra.Command, err error) error {
 	}
 	var near []string
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		if !flag.Hidden && (otherFlags[name] == flag.Name || editDistance(name, flag.Name) <= len(name)/3 ||
+		if !flag.Hidden && (flagSynonyms[name] == flag.Name || editDistance(name, flag.Name) <= len(name)/3 ||
 			strings.HasSuffix(name, "-"+flag.Name) || slices.Contains(strings.Split(flag.Name, "-"), name)) {
 			near = append(near, "--"+flag.Name)
 		}
@@ -132,7 +132,7 @@ func subcommand(cmd *cobra.Command, args []string) error {
 	cmd.SuggestionsMinimumDistance = 2
 	near := cmd.SuggestionsFor(args[0])
 	if i := slices.IndexFunc(cmd.Commands(), func(below *cobra.Command) bool {
-		return slices.Contains(strings.Fields(otherWords[below.Name()]), args[0])
+		return slices.Contains(strings.Fields(commandSynonyms[below.Name()]), args[0])
 	}); i >= 0 {
 		near = []string{cmd.Commands()[i].Name()}
 	}

@@ -73,9 +73,9 @@ func userCreateCommand(c *cli) *cobra.Command {
 			return err
 		}
 		if user.Token != "" {
-			return c.say(user, "%s", user.Token)
+			return c.printResult(user, "%s", user.Token)
 		}
-		return c.say(user, "user %s is created", user.Name)
+		return c.printResult(user, "user %s is created", user.Name)
 	})
 	return cmd
 }
@@ -128,7 +128,7 @@ func userDeleteCommand(c *cli) *cobra.Command {
 			if err := c.broker.DeleteUser(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
-			return c.say(struct{}{}, "user %s is deleted", c.args[0])
+			return c.printResult(struct{}{}, "user %s is deleted", c.args[0])
 		}),
 	}
 }

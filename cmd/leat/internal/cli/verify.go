@@ -62,7 +62,7 @@ type verification struct {
 	fromCheckpoint, chain              bool
 	expect, proof, archive, checkpoint string
 	keys                               []string
-	trust                              trust
+	trust                              trustAnchors
 }
 
 func (v *verification) check(cmd *cobra.Command) error {
@@ -83,7 +83,7 @@ func (v *verification) check(cmd *cobra.Command) error {
 
 func (v *verification) online(ctx context.Context, k viewMaintainer, p printer) error {
 	switch {
-	case v.trust != trust{}:
+	case v.trust != trustAnchors{}:
 		c, last, err := verifyCheckpoint(ctx, k, v.trust)
 		if err != nil {
 			return err
@@ -101,15 +101,15 @@ func (v *verification) online(ctx context.Context, k viewMaintainer, p printer) 
 // refuteCheckpoint returns the error for a signed checkpoint whose root hash matches none of the log's seals (stored
 // hashes). That normally means tampering. If the log has no seals and no older checkpoint was given, it is only
 // reported as unsealed, because release 1.2.0 signed the retained events of such logs.
-func refuteCheckpoint(ctx context.Context, k viewMaintainer, t trust) error {
+func refuteCheckpoint(ctx context.Context, k viewMaintainer, t trustAnchors) error {
 	page, err := k.VerifyLog(ctx, "", "")
 	switch {
 	case err != nil:
 		return err
-	case page.Seals == 0 && len(page.Faults) == 0 && t.older == nil:
+	case page.Seals == 0 && len(page.Faults) == 0 && t.olderCheckpoint == nil:
 		return errUnsealed
 	}
-	return errBroken
+	return errChainBroken
 }
 
 func verifyViews(ctx context.Context, k viewMaintainer, p printer, fromCheckpoint bool, limit int) error {
@@ -123,7 +123,7 @@ func verifyViews(ctx context.Context, k viewMaintainer, p printer, fromCheckpoin
 		return err
 	}
 	if !result.Equal {
-		return errDifferent
+		return errViewsDiffer
 	}
 	return nil
 }

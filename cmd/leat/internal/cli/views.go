@@ -157,7 +157,7 @@ func rebuildCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return p.say(result, "%s rebuilt in %s", quantity(result.Messages, "message"), result.TookSeconds.Duration().Round(time.Millisecond))
+		return p.printResult(result, "%s rebuilt in %s", quantity(result.Messages, "message"), result.TookSeconds.Duration().Round(time.Millisecond))
 	})
 	return cmd
 }

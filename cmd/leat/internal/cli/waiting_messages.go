@@ -39,7 +39,7 @@ func alterCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.say(m, "message %d is due %s, with priority %d", id, cellText(m.DueAt), m.Priority)
+		return c.printResult(m, "message %d is due %s, with priority %d", id, cellText(m.DueAt), m.Priority)
 	})
 	return cmd
 }
@@ -64,7 +64,7 @@ func cancelCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.say(api.CancelResult{Cancelled: cancelled}, "cancelled %s", quantity(cancelled, "message"))
+			return c.printResult(api.CancelResult{Cancelled: cancelled}, "cancelled %s", quantity(cancelled, "message"))
 		}
 		id, err := c.messageOfQueue()
 		if err != nil {
@@ -73,7 +73,7 @@ func cancelCommand(c *cli) *cobra.Command {
 		if err := c.broker.CancelMessage(c.ctx(), c.args[0], id); err != nil {
 			return err
 		}
-		return c.say(api.CancelResult{Cancelled: 1}, "message %d has left %s", id, c.args[0])
+		return c.printResult(api.CancelResult{Cancelled: 1}, "message %d has left %s", id, c.args[0])
 	})
 	return cmd
 }

@@ -71,13 +71,13 @@ func (p *Process) Exits(code int, stdin string, args ...string) Result {
 func (p *Process) Leat(args ...string) string {
 	p.T.Helper()
 	got := p.Exits(0, "", args...)
-	require.Empty(p.T, noWarning.ReplaceAllString(got.Errs, ""))
+	require.Empty(p.T, harmlessStderrPattern.ReplaceAllString(got.Errs, ""))
 	return got.Out
 }
 
-// noWarning matches the stderr lines that tests do not treat as warnings: the notice that a list is empty, and the
+// harmlessStderrPattern matches the stderr lines that tests do not treat as warnings: the notice that a list is empty, and the
 // progress reports of slow commands.
-var noWarning = regexp.MustCompile(`(?m)^(leat: found no [a-z ]+|(erasing|counting): \d+ messages, at position \d+ of \d+)\n`)
+var harmlessStderrPattern = regexp.MustCompile(`(?m)^(leat: found no [a-z ]+|(erasing|counting): \d+ messages, at position \d+ of \d+)\n`)
 
 // Go starts a command on the broker that keeps running, such as tail.
 func (p *Process) Go(args ...string) *Process {

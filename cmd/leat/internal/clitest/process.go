@@ -24,7 +24,7 @@ type Process struct {
 	Done chan struct{} // closed when the command has ended
 
 	out, errs output
-	code      int                // exit code, valid once Done is closed
+	exitCode  int                // exit code, valid once Done is closed
 	interrupt context.CancelFunc // cancels an in-process command; set only if Cmd is nil
 }
 
@@ -53,7 +53,7 @@ func Go(t *testing.T, args ...string) *Process {
 	p := &Process{T: t, Done: make(chan struct{}), interrupt: cancel}
 	go func() {
 		defer close(p.Done)
-		p.code = run(ctx, args, strings.NewReader(""), &p.out, &p.errs)
+		p.exitCode = run(ctx, args, strings.NewReader(""), &p.out, &p.errs)
 	}()
 	p.endWithTest(args)
 	return p
@@ -71,7 +71,7 @@ func Start(t *testing.T, program string, environment []string, args ...string) *
 	go func() {
 		defer close(p.Done)
 		_ = p.Cmd.Wait() // the exit code is read from ProcessState
-		p.code = p.Cmd.ProcessState.ExitCode()
+		p.exitCode = p.Cmd.ProcessState.ExitCode()
 	}()
 	p.endWithTest(args)
 	return p
@@ -149,7 +149,7 @@ func (p *Process) Wait() int {
 	p.T.Helper()
 	select {
 	case <-p.Done:
-		return p.code
+		return p.exitCode
 	case <-time.After(Timeout):
 	}
 	p.T.Errorf("leat did not end: %s", p.Log())

@@ -31,7 +31,7 @@ type brokerURLs struct {
 
 // serveBroker runs a broker on a new database for as long as the request lasts.
 func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configuration []byte) error {
-	ctx, name := r.Context(), "sandbox_"+strconv.FormatInt(s.last.Add(1), 10)
+	ctx, name := r.Context(), "sandbox_"+strconv.FormatInt(s.lastBrokerID.Add(1), 10)
 	if err := s.createDatabase(ctx, name, template); err != nil {
 		return fmt.Errorf("create a database: %w", err)
 	}

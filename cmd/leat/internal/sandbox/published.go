@@ -85,7 +85,7 @@ func (b broker) assert(ctx context.Context, channel string, expected []expectati
 		return err
 	}
 	var text strings.Builder
-	fmt.Fprintf(&text, "expected %s in %s", count(len(expected)), channel)
+	fmt.Fprintf(&text, "expected %s in %s", formatCount(len(expected)), channel)
 	for _, e := range expected {
 		fmt.Fprintf(&text, "\n  %s", show(slices.Concat([]byte(e.Payload), e.PayloadBase64)))
 		if e.Key != nil {
@@ -93,11 +93,11 @@ func (b broker) assert(ctx context.Context, channel string, expected []expectati
 		}
 		text.WriteString(details(e.Headers, e.Delay))
 	}
-	fmt.Fprintf(&text, "\nbut it got %s%s", count(len(got)), list(got, func(m *arrival) string {
+	fmt.Fprintf(&text, "\nbut it got %s%s", formatCount(len(got)), formatList(got, func(m *arrival) string {
 		if m.delay == 0 {
-			return line(&m.StoredMessage) + details(m.Headers, nil)
+			return formatMessage(&m.StoredMessage) + details(m.Headers, nil)
 		}
-		return line(&m.StoredMessage) + details(m.Headers, new(api.Duration(m.delay.Round(100*time.Millisecond))))
+		return formatMessage(&m.StoredMessage) + details(m.Headers, new(api.Duration(m.delay.Round(100*time.Millisecond))))
 	}))
 	// List the dead letters too, because a failed handler is the usual reason for a missing message.
 	dead, err := b.deadLetters(ctx)
@@ -178,7 +178,7 @@ func contains(have, want any) bool {
 	}
 }
 
-func count(n int) string {
+func formatCount(n int) string {
 	if n == 1 {
 		return "1 message"
 	}
@@ -192,9 +192,9 @@ const (
 )
 
 // describe returns a line for each message.
-func describe(messages []api.StoredMessage) string { return list(messages, line) }
+func describe(messages []api.StoredMessage) string { return formatList(messages, formatMessage) }
 
-func list[T any](items []T, format func(*T) string) string {
+func formatList[T any](items []T, format func(*T) string) string {
 	var text strings.Builder
 	for i := range items[:min(len(items), maxListed)] {
 		text.WriteString("\n  " + format(&items[i]))
@@ -205,7 +205,7 @@ func list[T any](items []T, format func(*T) string) string {
 	return text.String()
 }
 
-func line(m *api.StoredMessage) string {
+func formatMessage(m *api.StoredMessage) string {
 	state := m.State
 	if m.Cancelled {
 		state = "cancelled"

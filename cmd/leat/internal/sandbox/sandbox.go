@@ -46,11 +46,11 @@ var settings = map[string]string{
 
 type sandbox struct {
 	Config
-	url      string
-	postgres *pgserver.Server
-	admin    *pgxpool.Pool
-	last     atomic.Int64 // number of the latest broker
-	brokers  sync.Map     // running brokers, by database name
+	url          string
+	postgres     *pgserver.Server
+	admin        *pgxpool.Pool
+	lastBrokerID atomic.Int64 // number of the latest broker
+	brokers      sync.Map     // running brokers, by database name
 }
 
 // Run serves tests until ctx ends. Then it deletes everything that it has created.

@@ -24,21 +24,21 @@ const dueTimeTolerance = 10 * time.Second
 // once would lose the order of their times. A message is therefore held, which means that it stays delayed, for as long as it
 // could overtake an earlier one.
 type timeline struct {
-	mu      sync.Mutex
-	entries []entry
-	moments int
+	mu        sync.Mutex
+	entries   []entry
+	dueGroups int
 }
 
 type entry struct {
 	api.StoredMessage
-	moment int // the same for messages that were due simultaneously
-	held   bool
+	dueGroup int // the same for messages that were due simultaneously
+	held     bool
 }
 
 // waitsFor reports whether the message has to be held until an earlier one is finished. served says that the earlier one's queue
 // has workers. Without any, only the order within that queue matters, or a drain of another queue would never end.
 func (e *entry) waitsFor(earlier *entry, served bool) bool {
-	later := e.moment > earlier.moment
+	later := e.dueGroup > earlier.dueGroup
 	switch {
 	case later && served:
 		return true
@@ -51,8 +51,8 @@ func (e *entry) waitsFor(earlier *entry, served bool) bool {
 	}
 }
 
-// held returns the messages that were skipped, but are not due yet.
-func (t *timeline) held() map[domain.MessageID]bool {
+// notYetDue returns the messages that were skipped, but are not due yet.
+func (t *timeline) notYetDue() map[domain.MessageID]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	ids := map[domain.MessageID]bool{}
@@ -85,9 +85,9 @@ func (b broker) skip(ctx context.Context, by time.Duration) (due int, err error)
 		case slices.ContainsFunc(t.entries, func(e entry) bool { return e.held && e.MessageID == m.MessageID }):
 		case m.DueAt.Sub(now) <= by:
 			if m.DueAt.Sub(last) > dueTimeTolerance {
-				t.moments, last = t.moments+1, *m.DueAt
+				t.dueGroups, last = t.dueGroups+1, *m.DueAt
 			}
-			t.entries, due = append(t.entries, entry{*m, t.moments, true}), due+1
+			t.entries, due = append(t.entries, entry{*m, t.dueGroups, true}), due+1
 		case m.State != backoff: // a new time would turn a backoff into a deliberate delay, which drain does not skip
 			if err := b.reschedule(ctx, m, api.MessagePatch{DeliverAt: new(m.DueAt.Add(-by))}); err != nil {
 				return 0, err
@@ -156,7 +156,7 @@ func (b broker) progress(ctx context.Context) (open map[domain.MessageID]*api.St
 		if _, listed := served[e.Channel]; !listed {
 			c, err := b.Channel(ctx, e.Channel)
 			messages, unlisted := b.messages(ctx, e.Channel, "")
-			if err = cmp.Or(err, unlisted); err != nil && !gone(err) {
+			if err = cmp.Or(err, unlisted); err != nil && !isGone(err) {
 				return nil, nil, err
 			}
 			served[e.Channel] = err == nil && *c.Counts.Consumers > 0 && c.Policy.Paused == ""

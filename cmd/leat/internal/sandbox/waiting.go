@@ -29,7 +29,7 @@ func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) 
 		return err
 	}
 	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollInterval) {
-		held := b.skipped.held() // before the listing, so that a message released meanwhile is in one of the two
+		held := b.skipped.notYetDue() // before the listing, so that a message released meanwhile is in one of the two
 		messages, err := b.messages(ctx, queue, "")
 		if err != nil {
 			return err
@@ -66,7 +66,7 @@ func (b broker) drainPoint(ctx context.Context, stream, name string, timeout tim
 	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollInterval) {
 		p, err := b.Point(ctx, stream, name)
 		switch {
-		case refused(err, domain.PointNotFound) && time.Now().Before(deadline):
+		case hasCode(err, domain.PointNotFound) && time.Now().Before(deadline):
 			continue
 		case err != nil || p.Lag == 0:
 			return err
@@ -103,7 +103,7 @@ func unfinished(messages []api.StoredMessage, fifo bool) (open []api.StoredMessa
 func (b broker) wait(ctx context.Context, id domain.MessageID, timeout time.Duration) error {
 	var before []api.FlowStep
 	for deadline := time.Now().Add(timeout); ; {
-		held := b.skipped.held()
+		held := b.skipped.notYetDue()
 		flow, err := b.WaitForFlow(ctx, id, 2*pollInterval)
 		if i := slices.IndexFunc(flow.Messages, func(m api.FlowMessage) bool { return held[m.MessageID] }); err == nil && i >= 0 {
 			err = fmt.Errorf("message %d in %s waits for skipped messages that were due before it", flow.Messages[i].MessageID, flow.Messages[i].Channel)
@@ -149,7 +149,7 @@ func (b broker) delayed(ctx context.Context) (all []api.StoredMessage, err error
 	for i := range channels {
 		if c := &channels[i]; c.Counts != nil && c.Counts.Delayed > 0 {
 			messages, err := b.messages(ctx, c.Name, "delayed")
-			if err != nil && !gone(err) {
+			if err != nil && !isGone(err) {
 				return nil, err
 			}
 			all = append(all, messages...)
@@ -172,18 +172,18 @@ func (b broker) skipBackoffs(ctx context.Context, messages []api.StoredMessage) 
 var dueNow = api.MessagePatch{Delay: new(api.Duration)}
 
 func (b broker) reschedule(ctx context.Context, m *api.StoredMessage, patch api.MessagePatch) error {
-	if _, err := b.AlterMessage(ctx, m.Channel, m.MessageID, patch); !gone(err) {
+	if _, err := b.AlterMessage(ctx, m.Channel, m.MessageID, patch); !isGone(err) {
 		return err
 	}
 	return nil
 }
 
-// gone reports whether a consumer has taken a message, or the test has deleted a queue, since it was listed.
-func gone(err error) bool {
-	return refused(err, domain.MessageNotWaiting) || refused(err, domain.ChannelNotFound)
+// isGone reports whether a consumer has taken a message, or the test has deleted a queue, since it was listed.
+func isGone(err error) bool {
+	return hasCode(err, domain.MessageNotWaiting) || hasCode(err, domain.ChannelNotFound)
 }
 
-func refused(err error, code domain.Code) bool {
+func hasCode(err error, code domain.Code) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Code == code
 }

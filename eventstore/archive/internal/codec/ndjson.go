@@ -38,15 +38,15 @@ func (NDJSONCodec) Write(to io.Writer) (io.WriteCloser, error) {
 
 // ndjsonWriter packs lines into frames that can be decoded alone.
 type ndjsonWriter struct {
-	packed *zstd.Encoder
-	to     io.Writer
-	bytes  int  // bytes written to the current frame
-	full   bool // the next byte begins a frame
+	packed    *zstd.Encoder
+	to        io.Writer
+	bytes     int  // bytes written to the current frame
+	frameFull bool // the next byte begins a frame
 }
 
 func (w *ndjsonWriter) Write(text []byte) (n int, err error) {
 	for line := range bytes.Lines(text) {
-		if w.full {
+		if w.frameFull {
 			if err := w.packed.Close(); err != nil {
 				return n, err
 			}
@@ -57,7 +57,7 @@ func (w *ndjsonWriter) Write(text []byte) (n int, err error) {
 			return n, err
 		}
 		n, w.bytes = n+len(line), w.bytes+len(line)
-		w.full = w.bytes >= BlockBytes && line[len(line)-1] == '\n'
+		w.frameFull = w.bytes >= BlockBytes && line[len(line)-1] == '\n'
 	}
 	return n, nil
 }
@@ -140,14 +140,14 @@ func newFrameReader(from io.Reader) (*frameReader, error) {
 }
 
 type frameReader struct {
-	packed *zstd.Decoder
-	lines  *bufio.Scanner
-	passed int64
-	skip   func(line []byte) bool // may be nil
+	packed     *zstd.Decoder
+	lines      *bufio.Scanner
+	eventsRead int64
+	skip       func(line []byte) bool // may be nil
 }
 
 func (r *frameReader) SkipTo(n int64) error {
-	for ; r.passed < n; r.passed++ {
+	for ; r.eventsRead < n; r.eventsRead++ {
 		if !r.lines.Scan() {
 			return cmp.Or(r.lines.Err(), io.ErrUnexpectedEOF)
 		}
@@ -157,7 +157,7 @@ func (r *frameReader) SkipTo(n int64) error {
 
 func (r *frameReader) Next() (*wire.Event, error) {
 	for r.lines.Scan() {
-		if r.passed++; r.skip == nil || !r.skip(r.lines.Bytes()) {
+		if r.eventsRead++; r.skip == nil || !r.skip(r.lines.Bytes()) {
 			e := &wire.Event{}
 			if err := json.Unmarshal(r.lines.Bytes(), e, AnyPayload); err != nil {
 				return nil, fmt.Errorf("read an event: %w", err)

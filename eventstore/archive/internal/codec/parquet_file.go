@@ -191,10 +191,10 @@ func recoverPanic(do func() error) (err error) {
 
 // footerHolder is a pass-through writer that buffers the data instead while holding is set.
 type footerHolder struct {
-	to      io.Writer
-	passed  int64
-	holding bool
-	held    bytes.Buffer
+	to             io.Writer
+	forwardedBytes int64
+	holding        bool
+	held           bytes.Buffer
 }
 
 func (h *footerHolder) Write(data []byte) (int, error) {
@@ -202,7 +202,7 @@ func (h *footerHolder) Write(data []byte) (int, error) {
 		return h.held.Write(data)
 	}
 	n, err := h.to.Write(data)
-	h.passed += int64(n)
+	h.forwardedBytes += int64(n)
 	return n, err
 }
 
@@ -229,7 +229,7 @@ func (h *footerHolder) flushWithoutIndex() error {
 	for _, group := range meta.RowGroups {
 		for i := range group.Columns {
 			c := &group.Columns[i]
-			end = min(end, c.ColumnIndexOffset-h.passed, c.OffsetIndexOffset-h.passed)
+			end = min(end, c.ColumnIndexOffset-h.forwardedBytes, c.OffsetIndexOffset-h.forwardedBytes)
 			c.ColumnIndexOffset, c.ColumnIndexLength = 0, 0
 			c.OffsetIndexOffset, c.OffsetIndexLength = 0, 0
 		}
@@ -295,32 +295,32 @@ func (parquetCodec) Open(file io.ReaderAt, size int64, n int, _ *Chunk) (r Chunk
 }
 
 type groupReader struct {
-	rows         parquet.Rows
-	size, passed int64
-	buffer, left []parquet.Row
+	rows           parquet.Rows
+	size, rowsRead int64
+	buffer, unread []parquet.Row
 }
 
 func (r *groupReader) SkipTo(n int64) error {
-	if n == r.passed {
+	if n == r.rowsRead {
 		return nil
 	}
-	r.passed, r.left = n, nil
+	r.rowsRead, r.unread = n, nil
 	return recoverPanic(func() error { return r.rows.SeekToRow(n) })
 }
 
 func (r *groupReader) Next() (*wire.Event, error) {
-	if r.passed == r.size {
+	if r.rowsRead == r.size {
 		return nil, nil
 	}
-	if len(r.left) == 0 {
+	if len(r.unread) == 0 {
 		n, err := readRows(r.rows, r.buffer)
 		if err != nil {
 			return nil, err
 		}
-		r.left = r.buffer[:n]
+		r.unread = r.buffer[:n]
 	}
-	row := r.left[0].Clone()
-	r.left, r.passed = r.left[1:], r.passed+1
+	row := r.unread[0].Clone()
+	r.unread, r.rowsRead = r.unread[1:], r.rowsRead+1
 	return eventOf(row)
 }
 

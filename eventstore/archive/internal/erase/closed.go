@@ -40,7 +40,7 @@ func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	m := w.Manifest
 	recorded, last := newErasures(), m.Last()+1
 	for e, err := range from.Events(ctx, eventstore.MessageErased, 0) {
-		if err = cmp.Or(err, recorded.note(&e)); err != nil {
+		if err = cmp.Or(err, recorded.addEvent(&e)); err != nil {
 			return left, fmt.Errorf("ask which messages were erased: %w", err)
 		}
 		last = max(last, e.Position)
@@ -111,7 +111,7 @@ func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *Erasure
 		return left, err
 	}
 	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.isUnused(id) })
-	if w.Manifest.Last() >= plan.match.dropped { // after a restore, the log has other messages at the same offsets
+	if w.Manifest.Last() >= plan.match.droppedBefore { // after a restore, the log has other messages at the same offsets
 		left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
 	}
 	return left, cmp.Or(left.erase(ctx, log, "", reason), err, plan.Damaged)
@@ -120,26 +120,26 @@ func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *Erasure
 // ApplyPlan applies a plan to an archive that the log continues. others means that only earlier erasures have failed, which
 // leat archive reports.
 func (w *Session) ApplyPlan(ctx context.Context, log ErasingLog, plan *ErasurePlan, end eventstore.Position, reason string) (_ Leftovers, others bool, err error) {
-	r := &Request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
-	done, err := w.carryOut(ctx, log, []*Request{r})
+	r := &Request{Selection: plan.selection, Last: max(end, plan.searchedTo), Reason: reason, Due: true, plan: plan}
+	done, err := w.execute(ctx, log, []*Request{r})
 	if len(done) > 0 {
-		return r.left, err != nil, nil
+		return r.leftovers, err != nil, nil
 	}
-	return r.left, false, err
+	return r.leftovers, false, err
 }
 
 // logMatch tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
 // messages for new ones, which must not be erased.
 type logMatch struct {
-	dropped eventstore.Position      // retention has dropped events before this position; missing IDs there count as unused
-	skipped [][2]eventstore.Position // position ranges that restores have skipped
+	droppedBefore eventstore.Position      // retention has dropped events before this position; missing IDs there count as unused
+	skipped       [][2]eventstore.Position // position ranges that restores have skipped
 }
 
 // isUnused reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
 // another message.
 func (m *logMatch) isUnused(id eventstore.MessageID) bool {
 	p := eventstore.Position(id)
-	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
+	return p < m.droppedBefore || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
 }
 
 // matchLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
@@ -160,7 +160,7 @@ func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
 	if err != nil {
 		return err
 	}
-	plan.match.dropped = min(begin, cmp.Or(reused, begin))
+	plan.match.droppedBefore = min(begin, cmp.Or(reused, begin))
 	missing, err := writer.ReadExtent(ctx, log)
 	if err != nil {
 		return err

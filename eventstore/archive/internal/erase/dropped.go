@@ -72,14 +72,14 @@ type relatedSearch struct {
 	ids       []eventstore.MessageID // in ascending order
 	residues  []erasure.Residue      // links that an earlier attempt has already erased from the messages
 	blocks    map[lookup.Fragment]bool
-	held      []erasure.Key
+	heldKeys  []erasure.Key
 
 	// State of the most recent pass.
 	*erasure.Subject
-	requests map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
-	produced map[string]bool        // the streams that have producers
-	claims   []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
-	batched  []eventstore.MessageID // origin IDs of copies that share their stored headers with a message being erased
+	requests             map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
+	streamsWithProducers map[string]bool        // the streams that have producers
+	claims               []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
+	sharedHeaderOrigins  []eventstore.MessageID // origin IDs of copies that share their stored headers with a message being erased
 }
 
 func (s *relatedSearch) run(archive *lookup.Snapshot) error {
@@ -114,9 +114,9 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 
 // fileFilter returns a filter for the files and blocks that may be relevant, given what the last pass found.
 func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
-	named, streams := slices.Clone(s.batched), map[string]bool{}
+	named, streams := slices.Clone(s.sharedHeaderOrigins), map[string]bool{}
 	for _, m := range s.Messages() {
-		if named = append(named, m.ID); s.produced[m.Channel] { // matching messages to producers requires all of the stream's messages in order
+		if named = append(named, m.ID); s.streamsWithProducers[m.Channel] { // matching messages to producers requires all of the stream's messages in order
 			streams[m.Channel] = true
 		}
 	}
@@ -131,13 +131,13 @@ func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 // replay replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
 // to erase.
 func (s *relatedSearch) replay(archive *lookup.Snapshot) error {
-	s.Subject, s.requests, s.produced, s.claims, s.batched = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
+	s.Subject, s.requests, s.streamsWithProducers, s.claims, s.sharedHeaderOrigins = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
 	s.Add(s.ids...)
 	for _, r := range s.residues {
 		s.AddResidue(r)
 	}
 	s.ErasedBefore(s.recorded.ids()...)
-	for _, k := range s.held {
+	for _, k := range s.heldKeys {
 		s.Hold(k)
 	}
 	return lookup.EachIn(archive, s.blocks, s.learn)
@@ -156,12 +156,12 @@ func (s *relatedSearch) learn(e *wire.Event, limited bool) error {
 			delete(s.requests, e.Channel)
 		}
 		if kind == eventstore.MessageCopied && len(e.Headers) > 0 && s.Concerns(e) {
-			s.batched = append(s.batched, e.Origins...)
+			s.sharedHeaderOrigins = append(s.sharedHeaderOrigins, e.Origins...)
 		}
 		s.Learn(e, limited)
 		return nil
 	case eventstore.ProducerAdvanced:
-		s.produced[e.Channel] = true
+		s.streamsWithProducers[e.Channel] = true
 		if _, blamed := s.requests[e.Channel]; blamed {
 			s.Blame(e)
 		}
@@ -207,7 +207,7 @@ func (s *relatedSearch) holdKeys(archive *lookup.Snapshot) error {
 			if !erased && !s.Holds(k) && (open[k] || s.selection.SelectsKey(k)) {
 				s.Hold(k)
 				delete(open, k)
-				s.held, terms = append(s.held, k), nil
+				s.heldKeys, terms = append(s.heldKeys, k), nil
 			}
 		}
 		return true, nil

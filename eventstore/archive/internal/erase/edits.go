@@ -34,8 +34,8 @@ func newErasures() *erasures {
 	return &erasures{map[eventstore.MessageID]eventstore.Position{}, map[eventstore.Position][]*erasure.Edit{}}
 }
 
-// note adds a message.erased event, and ignores all others.
-func (x *erasures) note(e *wire.Event) error {
+// addEvent adds a message.erased event, and ignores all others.
+func (x *erasures) addEvent(e *wire.Event) error {
 	if e.Kind != string(eventstore.MessageErased) {
 		return nil
 	}
@@ -247,7 +247,7 @@ func Collect(all Erased, s *lookup.Snapshot) error {
 		}
 		return true, err
 	}
-	err := lookup.Each(s, lookup.Search{Low: s.Erased + 1, High: s.Last, May: (*index.Keys).MayErase}, func(e *wire.Event) (bool, error) { return true, x.note(e) })
+	err := lookup.Each(s, lookup.Search{Low: s.Erased + 1, High: s.Last, May: (*index.Keys).MayErase}, func(e *wire.Event) (bool, error) { return true, x.addEvent(e) })
 	for _, p := range x.positions() {
 		if err == nil {
 			err = lookup.Each(s, lookup.Search{Low: p, High: p, May: func(*index.Keys) bool { return true }}, note)

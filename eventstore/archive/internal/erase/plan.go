@@ -63,11 +63,11 @@ type ErasurePlan struct {
 	// Damaged is ArchiveDamaged if the plan leaves out files that may hold further messages, and otherwise nil.
 	Damaged error
 
-	selection Selection
-	selected  []eventstore.MessageID // messages that match the selection, including those already erased
-	reached   []eventstore.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
-	searched  eventstore.Position    // the end of the archive when it was searched
-	match     logMatch
+	selection  Selection
+	selected   []eventstore.MessageID // messages that match the selection, including those already erased
+	relatedIDs []eventstore.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
+	searchedTo eventstore.Position    // the end of the archive when it was searched
+	match      logMatch
 }
 
 // PlannedMessage is a message of an ErasurePlan.
@@ -119,7 +119,7 @@ func Targets(plan *ErasurePlan) (ids []eventstore.MessageID) {
 
 // includes reports whether the plan covers a message, directly or through a related one, even if it is already erased.
 func (plan *ErasurePlan) includes(id eventstore.MessageID) bool {
-	_, found := slices.BinarySearch(plan.reached, id)
+	_, found := slices.BinarySearch(plan.relatedIDs, id)
 	return found
 }
 
@@ -128,11 +128,11 @@ func (plan *ErasurePlan) includes(id eventstore.MessageID) bool {
 // that they caused. For the IDs in the others parameter, it collects only relatives.
 func (plan *ErasurePlan) extend(s *lookup.Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
 	p := &planner{Snapshot: s, found: map[eventstore.MessageID]*PlannedMessage{}}
-	more, err := p.search(&plan.selection, plan.searched+1, last)
+	more, err := p.search(&plan.selection, plan.searchedTo+1, last)
 	if err != nil {
 		return err
 	}
-	plan.selected, plan.searched = append(plan.selected, more...), min(last, s.Last)
+	plan.selected, plan.searchedTo = append(plan.selected, more...), min(last, s.Last)
 	if err := p.add(plan.selected, false); err != nil {
 		return err
 	}
@@ -145,8 +145,8 @@ func (plan *ErasurePlan) extend(s *lookup.Snapshot, last eventstore.Position, ot
 	if err := p.add(others, false); err != nil {
 		return err
 	}
-	plan.Messages, plan.reached = nil, slices.Sorted(maps.Keys(p.found))
-	for _, id := range plan.reached {
+	plan.Messages, plan.relatedIDs = nil, slices.Sorted(maps.Keys(p.found))
+	for _, id := range plan.relatedIDs {
 		if m := p.found[id]; m != nil {
 			plan.Messages = append(plan.Messages, *m)
 		}

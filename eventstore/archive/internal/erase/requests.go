@@ -42,11 +42,11 @@ type Request struct {
 	Selected []eventstore.MessageID
 	Residues []erasure.Residue // the keys, offsets and producers of the messages, for the same reason
 
-	plan    *ErasurePlan
-	planned []eventstore.MessageID // the messages to erase, in ascending order
-	left    Leftovers
-	damage  error                                                            // the damaged files that may hold something to erase
-	Save    func(ctx context.Context, selected []eventstore.MessageID) error `db:"-"` // stores these and Residues for the next attempt; may be nil
+	plan       *ErasurePlan
+	plannedIDs []eventstore.MessageID // the messages to erase, in ascending order
+	leftovers  Leftovers
+	damage     error                                                            // the damaged files that may hold something to erase
+	Save       func(ctx context.Context, selected []eventstore.MessageID) error `db:"-"` // stores these and Residues for the next attempt; may be nil
 }
 
 // ApplyRequests carries out erasures, and returns the ids of those that are complete in all files. There may be some despite an error.
@@ -56,7 +56,7 @@ func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, 
 	}
 	w := Locked(m, from, dir)
 	defer w.Close()
-	finished, err := w.carryOut(ctx, from, requests)
+	finished, err := w.execute(ctx, from, requests)
 	for _, r := range finished {
 		done = append(done, r.ID)
 	}
@@ -71,16 +71,16 @@ func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, 
 // file changes, because after an interruption that record is the only way to find the messages.
 type batch struct {
 	*Session
-	log      ErasingSource // nil if the source cannot erase; the caller then gets the Leftovers
-	requests []*Request
-	since    eventstore.Position // the archive's last position before this batch archived new events
-	dropped  eventstore.Position
+	log         ErasingSource // nil if the source cannot erase; the caller then gets the Leftovers
+	requests    []*Request
+	previousEnd eventstore.Position // the archive's last position before this batch archived new events
+	dropped     eventstore.Position
 }
 
-// carryOut executes erasure requests, and returns those that are complete in all files. A failed request does not stop
+// execute executes erasure requests, and returns those that are complete in all files. A failed request does not stop
 // the others. One that may reach into a damaged file is applied to the intact files, and stays pending.
-func (w *Session) carryOut(ctx context.Context, log ErasingSource, requests []*Request) (done []*Request, err error) {
-	b := &batch{Session: w, log: log, requests: requests, since: w.Manifest.Last()}
+func (w *Session) execute(ctx context.Context, log ErasingSource, requests []*Request) (done []*Request, err error) {
+	b := &batch{Session: w, log: log, requests: requests, previousEnd: w.Manifest.Last()}
 	if len(w.Manifest.Files) == 0 { // nothing to erase: the first files will be copied from the already erased log
 		return slices.DeleteFunc(slices.Clone(requests), func(r *Request) bool { return !r.Due }), nil
 	}
@@ -161,7 +161,7 @@ func (b *batch) record(ctx context.Context, r *Request) error {
 	} else if r.plan == nil {
 		r.plan = &ErasurePlan{selection: r.Selection, selected: r.Selected}
 	}
-	events, _, err := b.pending(ctx, b.since)
+	events, _, err := b.pending(ctx, b.previousEnd)
 	if err != nil {
 		return err
 	}
@@ -179,8 +179,8 @@ func (b *batch) record(ctx context.Context, r *Request) error {
 		if err := r.plan.extend(s, r.Last, inLog, false); err != nil {
 			return fmt.Errorf("find the messages to erase: %w", err)
 		}
-		r.planned = Targets(r.plan)
-		_, err := lookup.VerifyFiles(s, PositionsOf(r.planned))
+		r.plannedIDs = Targets(r.plan)
+		_, err := lookup.VerifyFiles(s, PositionsOf(r.plannedIDs))
 		return err
 	})
 	if err != nil {
@@ -217,23 +217,23 @@ func (b *batch) apply(ctx context.Context, requests []*Request) error {
 	}
 	handled := map[eventstore.MessageID]bool{}
 	for _, r := range append(slices.Clip(requests), &Request{Actor: "leat"}) { // the last one takes the messages that no request has planned
-		if i := slices.IndexFunc(r.planned, func(id eventstore.MessageID) bool { return x.messages[id] == 0 }); i >= 0 {
-			return fmt.Errorf("the log has not recorded the erasure of message %d", r.planned[i])
+		if i := slices.IndexFunc(r.plannedIDs, func(id eventstore.MessageID) bool { return x.messages[id] == 0 }); i >= 0 {
+			return fmt.Errorf("the log has not recorded the erasure of message %d", r.plannedIDs[i])
 		}
 		ids := slices.DeleteFunc(slices.Clone(rest), func(id eventstore.MessageID) bool {
 			return r.plan == nil && handled[id] || r.plan != nil && !r.plan.includes(id)
 		})
-		ids = slices.Compact(slices.Sorted(slices.Values(append(ids, r.planned...))))
+		ids = slices.Compact(slices.Sorted(slices.Values(append(ids, r.plannedIDs...))))
 		if len(ids) == 0 && len(requests) > 0 && !slices.Contains(requests, r) {
 			continue
 		}
-		if r.left, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure(), r); err != nil {
+		if r.leftovers, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure(), r); err != nil {
 			return err
 		}
-		if err := b.eraseInLog(ctx, r, r.left); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
+		if err := b.eraseInLog(ctx, r, r.leftovers); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
 			return err
 		}
-		for _, id := range slices.Concat(ids, r.left.Copies) {
+		for _, id := range slices.Concat(ids, r.leftovers.Copies) {
 			handled[id] = true
 		}
 	}
@@ -256,21 +256,21 @@ func (b *batch) apply(ctx context.Context, requests []*Request) error {
 	if err := b.rewriteAll(ctx, b.From, x, last, b.dropped); err != nil {
 		return err
 	}
-	return cmp.Or(b.blameUnapplied(ctx, requests), b.advance(last))
+	return cmp.Or(b.markDamagedRequests(ctx, requests), b.advance(last))
 }
 
-// blameUnapplied sets the damage of the requests whose erasures in the log may be among those that a damaged file lacks.
+// markDamagedRequests sets the damage of the requests whose erasures in the log may be among those that a damaged file lacks.
 // These may stem from an earlier attempt at a request, because the log does not record an edit twice.
-func (b *batch) blameUnapplied(ctx context.Context, requests []*Request) error {
+func (b *batch) markDamagedRequests(ctx context.Context, requests []*Request) error {
 	for _, damage := range b.unapplied.List() {
-		events, _, err := b.pending(ctx, b.since)
+		events, _, err := b.pending(ctx, b.previousEnd)
 		if err != nil {
 			return err
 		}
 		summary := b.Manifest.Files[slices.IndexFunc(b.Manifest.Files, func(f layout.File) bool { return f.Name == damage.Name })].ReadSummary()
 		for i := range events {
 			x := newErasures()
-			if err := x.note(&events[i]); err != nil {
+			if err := x.addEvent(&events[i]); err != nil {
 				return err
 			}
 			if !slices.ContainsFunc(x.positions(), func(p eventstore.Position) bool { return damage.From <= p && p <= damage.To }) {
@@ -290,10 +290,10 @@ func (b *batch) blameUnapplied(ctx context.Context, requests []*Request) error {
 // addPending adds the erasures after a position that may not be applied to the files yet. It returns their messages, and
 // the last position examined.
 func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
-	events, last, err := b.pending(ctx, b.since)
+	events, last, err := b.pending(ctx, b.previousEnd)
 	for i := 0; err == nil && i < len(events); i++ {
 		if e := &events[i]; e.Position > after {
-			ids, err = append(ids, e.Messages...), x.note(e)
+			ids, err = append(ids, e.Messages...), x.addEvent(e)
 		}
 	}
 	return ids, last, err

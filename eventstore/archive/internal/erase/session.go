@@ -57,7 +57,7 @@ func ApplySelection(ctx context.Context, m *layout.Manifest, from writer.Source,
 	if b.dropped, err = writer.LastDropped(ctx, from); err == nil {
 		err = b.apply(ctx, []*Request{selected})
 	}
-	return selected.left, err
+	return selected.leftovers, err
 }
 
 // Apply applies the erasures of the log to the files of the archive. since is the last position of the
@@ -79,7 +79,7 @@ func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir stor
 
 func newBatch(m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) *batch {
 	log, _ := from.(ErasingSource)
-	return &batch{Session: Locked(m, from, dir), log: log, since: since}
+	return &batch{Session: Locked(m, from, dir), log: log, previousEnd: since}
 }
 
 // advance notes that the erasures up to a position are applied, unless a damaged file has prevented that.

@@ -337,14 +337,14 @@ func NewFilter(terms map[Term]bool, bitsEach int, seed int64) Filter {
 	f[0] = byte(bitsEach * 7 / 10) // the optimal number of Bloom filter probes is bits per term times ln 2 (about 7/10)
 	for t := range terms {
 		for probe := range f[0] {
-			at, bit := f.place(t, seed, probe)
+			at, bit := f.bitPosition(t, seed, probe)
 			f[at] |= bit
 		}
 	}
 	return f
 }
 
-func (f Filter) place(t Term, seed int64, probe byte) (at uint64, bit byte) {
+func (f Filter) bitPosition(t Term, seed int64, probe byte) (at uint64, bit byte) {
 	const gamma = 0x9e3779b97f4a7c15
 	n, _ := bits.Mul64(mix(uint64(t)+uint64(seed)+gamma*uint64(probe)), 8*uint64(len(f)-1))
 	return 1 + n/8, 1 << (n % 8)
@@ -356,7 +356,7 @@ func (f Filter) hasAny(terms []Term, seed int64) bool {
 	}
 	return slices.ContainsFunc(terms, func(t Term) bool {
 		for probe := range f[0] {
-			if at, bit := f.place(t, seed, probe); f[at]&bit == 0 {
+			if at, bit := f.bitPosition(t, seed, probe); f[at]&bit == 0 {
 				return false
 			}
 		}

@@ -125,18 +125,18 @@ func (d *DamageList) Err() error {
 	return nil
 }
 
-// describedFiles is how many damaged files an error describes one by one.
-const describedFiles = 20
+// maxDescribedFiles is how many damaged files an error describes one by one.
+const maxDescribedFiles = 20
 
 // ErrDamaged returns the ArchiveDamaged error that names some files.
 func ErrDamaged(files ...*FileError) *eventstore.Error {
 	texts, causes := []string{}, []error{}
 	for i, f := range files {
-		if causes = append(causes, f); i < describedFiles {
+		if causes = append(causes, f); i < maxDescribedFiles {
 			texts = append(texts, fmt.Sprintf("positions %d to %d (%v)", f.From, f.To, f))
 		}
 	}
-	if more := len(files) - describedFiles; more > 0 {
+	if more := len(files) - maxDescribedFiles; more > 0 {
 		texts = append(texts, fmt.Sprintf("%d more files up to position %d", more, files[len(files)-1].To))
 	}
 	e := eventstore.NewError(eventstore.ArchiveDamaged, "The archive is damaged at %s.", strings.Join(texts, ", and at "))

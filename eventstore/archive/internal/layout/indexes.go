@@ -95,7 +95,7 @@ func (f *File) writeIndex(dir storage.Store, file io.ReaderAt) error {
 // ReadIndex returns nil if the file has no valid index.
 func (f *File) ReadIndex(dir storage.Store) (*index.Index, error) {
 	data, err := dir.ReadFile(f.IndexName())
-	if x := new(index.Index); err == nil && f.unbind(data, x) && fits(x, f) {
+	if x := new(index.Index); err == nil && f.verifyAndDecode(data, x) && indexFitsFile(x, f) {
 		return x, nil
 	}
 	return nil, UnlessMissing(err)
@@ -104,8 +104,8 @@ func (f *File) ReadIndex(dir storage.Store) (*index.Index, error) {
 // maxTail limits a file's trailer. It is far larger than any Parquet footer.
 const maxTail = 64 << 20
 
-// fits reports whether the ranges of an index lie within its file, and end near the size that the manifest states.
-func fits(x *index.Index, f *File) bool {
+// indexFitsFile reports whether the ranges of an index lie within its file, and end near the size that the manifest states.
+func indexFitsFile(x *index.Index, f *File) bool {
 	return x.Tail >= 0 && x.Tail <= f.Size && f.Size-x.Tail <= maxTail &&
 		!slices.ContainsFunc(x.Chunks, func(c codec.Chunk) bool { return c.Offset < 0 || c.Size < 0 || c.Size > x.Tail-c.Offset }) &&
 		!slices.ContainsFunc(x.Blocks, func(b index.Block) bool { return b.Chunk < 0 || b.Chunk >= len(x.Chunks) })
@@ -114,7 +114,7 @@ func fits(x *index.Index, f *File) bool {
 // ReadSummary returns nil if the manifest has no valid summary of the file.
 func (f *File) ReadSummary() *index.Keys {
 	data, err := base64.StdEncoding.DecodeString(f.Index)
-	if k := new(index.Keys); err == nil && f.unbind(data, k) {
+	if k := new(index.Keys); err == nil && f.verifyAndDecode(data, k) {
 		return k
 	}
 	return nil
@@ -134,7 +134,7 @@ func (f *File) Bind(v any) []byte {
 	return append(f.checksum(packed), packed...)
 }
 
-func (f *File) unbind(data []byte, v any) bool {
+func (f *File) verifyAndDecode(data []byte, v any) bool {
 	if len(data) < checksumBytes || !bytes.Equal(data[:checksumBytes], f.checksum(data[checksumBytes:])) {
 		return false
 	}

@@ -27,14 +27,14 @@ import (
 // Survey holds the metadata that a restore collects before loading any event. Above all it maps channel names, which
 // archives use, to the IDs that the log uses.
 type Survey struct {
-	Channels []*Channel            // in the order of their first events
-	byName   map[string][]*Channel // a name may be deleted and declared again
-	strays   map[eventstore.Position]*Channel
-	relays   map[string]*Channel
+	Channels          []*Channel            // in the order of their first events
+	byName            map[string][]*Channel // a name may be deleted and declared again
+	channelByPosition map[eventstore.Position]*Channel
+	relays            map[string]*Channel
 
 	// Events that retention kept below this position may belong to any earlier channel of the same name.
-	keptBelow eventstore.Position
-	earlier   map[string][]*Channel
+	keptBelow       eventstore.Position
+	earlierChannels map[string][]*Channel
 
 	First   eventstore.Position // the first event that was read
 	Format  int                 // storage format 1 or 2, inferred from the first channel settings; 0: unknown
@@ -64,9 +64,9 @@ type channelHints struct {
 
 // NewSurvey reads the events that are not about messages from verified files. The archive is complete from begin on.
 func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begin eventstore.Position, progress func(events int64)) (*Survey, error) {
-	s := &Survey{byName: map[string][]*Channel{}, strays: map[eventstore.Position]*Channel{}, relays: map[string]*Channel{}}
+	s := &Survey{byName: map[string][]*Channel{}, channelByPosition: map[eventstore.Position]*Channel{}, relays: map[string]*Channel{}}
 	if files[0].Kept() {
-		s.keptBelow, s.earlier = begin, map[string][]*Channel{}
+		s.keptBelow, s.earlierChannels = begin, map[string][]*Channel{}
 	}
 	whole, next, done := begin == 1, eventstore.Position(1), int64(0)
 	for _, f := range files {
@@ -75,13 +75,13 @@ func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begi
 		}
 		reader := codec.Of(f.Format)
 		if whole, next = whole && f.From == next, f.To+1; whole && f.Format == codec.NDJSON { // elsewhere, a message may be the only trace of a channel
-			reader = codec.NDJSONCodec{Skip: aboutMessages}
+			reader = codec.NDJSONCodec{Skip: isMessageEvent}
 		}
 		file, err := dir.Open(f.Name, f.Size)
 		if err != nil {
 			return nil, err
 		}
-		err = reader.Read(file, func(e *wire.Event, _ []byte) error { return s.note(e, begin) })
+		err = reader.Read(file, func(e *wire.Event, _ []byte) error { return s.addEvent(e, begin) })
 		if err := errors.Join(err, file.Close()); err != nil {
 			return nil, fmt.Errorf("read %s: %w", f.Name, err)
 		}
@@ -91,14 +91,14 @@ func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begi
 	return s, nil
 }
 
-// aboutMessages reports whether a line is a message event, without parsing it. It relies on the kind preceding any
+// isMessageEvent reports whether a line is a message event, without parsing it. It relies on the kind preceding any
 // user-supplied text.
-func aboutMessages(line []byte) bool {
+func isMessageEvent(line []byte) bool {
 	_, kind, _ := bytes.Cut(line, []byte(`"kind":"`))
 	return bytes.HasPrefix(kind, []byte("message."))
 }
 
-func (s *Survey) note(e *wire.Event, begin eventstore.Position) error {
+func (s *Survey) addEvent(e *wire.Event, begin eventstore.Position) error {
 	kind := eventstore.Kind(e.Kind)
 	s.First = cmp.Or(s.First, e.Position)
 	own := s.channelByName(e.Channel, e.Position, kind == eventstore.ChannelDeclared)
@@ -123,7 +123,7 @@ func (s *Survey) note(e *wire.Event, begin eventstore.Position) error {
 		s.relays[data.Relay] = own
 	case subject == "relay": // a relay stays bound to a deleted channel, except in storage format 1, which binds by name
 		if c := s.relays[data.Relay]; c != nil && c != own && s.Format != 1 {
-			s.strays[e.Position] = c
+			s.channelByPosition[e.Position] = c
 		}
 	case subject == "catalog", data.Archive != "":
 		s.Current = cmp.Or(s.Current, e.Position)
@@ -161,8 +161,8 @@ func (s *Survey) noteSnapshot(page []byte, begin, position eventstore.Position) 
 	}
 	for _, row := range rows {
 		s.channelByName(row.Name, position, false)
-		if row.Epoch < s.keptBelow && !slices.ContainsFunc(s.earlier[row.Name], func(c *Channel) bool { return c.ID == row.ID }) {
-			s.earlier[row.Name] = append(s.earlier[row.Name], &Channel{Name: row.Name, ID: row.ID, Declared: row.Epoch})
+		if row.Epoch < s.keptBelow && !slices.ContainsFunc(s.earlierChannels[row.Name], func(c *Channel) bool { return c.ID == row.ID }) {
+			s.earlierChannels[row.Name] = append(s.earlierChannels[row.Name], &Channel{Name: row.Name, ID: row.ID, Declared: row.Epoch})
 		}
 		// Of the channels that had this name before the archive begins, the archived events belong to the last.
 		if c := s.channelAt(row.Name, row.Epoch); c.Declared == row.Epoch || c.Declared == 0 && row.Epoch < begin {
@@ -201,12 +201,12 @@ func (s *Survey) ChannelOf(e *wire.Event) *Channel {
 		}
 	}
 	var life *Channel
-	for _, c := range s.earlier[e.Channel] {
+	for _, c := range s.earlierChannels[e.Channel] {
 		if position < s.keptBelow && c.Declared <= position && (life == nil || c.Declared > life.Declared) {
 			life = c
 		}
 	}
-	return cmp.Or(s.strays[e.Position], life, s.channelAt(e.Channel, position))
+	return cmp.Or(s.channelByPosition[e.Position], life, s.channelAt(e.Channel, position))
 }
 
 // Guess assigns IDs to the channels that no event identifies, as the ID sequence would have done.

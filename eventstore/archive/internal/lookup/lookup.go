@@ -210,7 +210,7 @@ func (s *Snapshot) Forgotten(id eventstore.MessageID) (bool, error) {
 		return false, err
 	}
 	err = pgtype.NewMap().Scan(pgtype.Int8multirangeOID, pgtype.TextFormatCode, []byte(*data.Forgotten), &ids)
-	return slices.ContainsFunc(ids, func(r pgtype.Range[int64]) bool { return r.Lower <= int64(id) && int64(id) < r.Upper }), s.failed(err)
+	return slices.ContainsFunc(ids, func(r pgtype.Range[int64]) bool { return r.Lower <= int64(id) && int64(id) < r.Upper }), s.recordFailure(err)
 }
 
 // End returns the last position up to which the archive has whole transactions, and the time of the log there. The last
@@ -237,7 +237,7 @@ func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
 	}
 	var spans pgtype.Multirange[pgtype.Range[eventstore.Position]]
 	if err := pgtype.NewMap().Scan(pgtype.Int8multirangeOID, pgtype.TextFormatCode, []byte(f.Transactions), &spans); err != nil {
-		return 0, at, s.failed(err)
+		return 0, at, s.recordFailure(err)
 	}
 	for _, span := range spans {
 		if span.Lower < end && s.Last < span.Upper {
@@ -256,13 +256,13 @@ type Channel struct {
 
 	firstOffset *eventstore.Offset
 	name        string
-	known       eventstore.Position // earliest position at which the channel is known to have had the name
+	namedSince  eventstore.Position // earliest position at which the channel is known to have had the name
 }
 
 // Channel returns the channel that had a name at a position.
 func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error) {
 	for _, c := range s.channels[name] {
-		if c.known <= at && (c.Deleted == 0 || at <= c.Deleted) {
+		if c.namedSince <= at && (c.Deleted == 0 || at <= c.Deleted) {
 			return c, nil
 		}
 	}
@@ -273,7 +273,7 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 	c, err := s.findChannel(name, at)
 	if s.skipped = outer; err == nil && (c.Declared > 0 || c.Kind == "" || s.reader.erasing) {
 		if outer == nil {
-			err = s.failed(damage.Err())
+			err = s.recordFailure(damage.Err())
 		} else {
 			outer.Add(damage.Err())
 		}
@@ -287,13 +287,13 @@ func (s *Snapshot) findChannel(name string, at eventstore.Position) (*Channel, e
 	q := Search{High: at, backwards: true, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey(name)) }}
 	err := Each(s, q, func(e *wire.Event) (bool, error) {
 		if e.Channel == name && e.Kind == string(eventstore.ChannelDeclared) {
-			c.Declared, c.known = e.Position, e.Position
+			c.Declared, c.namedSince = e.Position, e.Position
 		}
 		return c.Declared == 0, nil
 	})
 	if err == nil {
 		q.Low, q.High, q.backwards = c.Declared, s.Last, false
-		err = Each(s, q, func(e *wire.Event) (bool, error) { return c.note(e), nil })
+		err = Each(s, q, func(e *wire.Event) (bool, error) { return c.applyEvent(e), nil })
 	}
 	if err == nil && c.Declared == 0 {
 		err = s.fromSnapshot(c, at)
@@ -301,9 +301,9 @@ func (s *Snapshot) findChannel(name string, at eventstore.Position) (*Channel, e
 	return c, err
 }
 
-// note updates the channel from an event that declares, alters or deletes it, and reports whether the channel still
+// applyEvent updates the channel from an event that declares, alters or deletes it, and reports whether the channel still
 // exists.
-func (c *Channel) note(e *wire.Event) bool {
+func (c *Channel) applyEvent(e *wire.Event) bool {
 	var data struct {
 		Kind string `json:"kind"`
 	}
@@ -337,8 +337,8 @@ func (s *Snapshot) fromSnapshot(c *Channel, at eventstore.Position) error {
 			return false, nil
 		}
 		for _, row := range data.Rows {
-			if row.Name == c.name && row.Epoch <= at && row.Epoch >= c.known {
-				c.Kind, c.known, asOf = row.Kind, row.Epoch, data.AsOf
+			if row.Name == c.name && row.Epoch <= at && row.Epoch >= c.namedSince {
+				c.Kind, c.namedSince, asOf = row.Kind, row.Epoch, data.AsOf
 			}
 		}
 		return true, nil
@@ -361,7 +361,7 @@ func (s *Snapshot) FirstOffset(c *Channel) (eventstore.Offset, error) {
 		if e.Channel != c.name || e.Kind != string(eventstore.StreamTrimmed) {
 			return true, nil
 		}
-		return false, s.failed(json.Unmarshal(e.Data, &data))
+		return false, s.recordFailure(json.Unmarshal(e.Data, &data))
 	})
 	c.firstOffset = &data.First
 	return data.First, err

@@ -49,8 +49,8 @@ type Fragment struct {
 // cursor is the read position in the most recently read chunk. Resuming there avoids decoding the chunk from its start.
 type cursor struct {
 	Fragment
-	events codec.ChunkReader
-	passed int64
+	events     codec.ChunkReader
+	eventsRead int64
 }
 
 // Search describes a scan of archived events: its range of positions, its direction, and a filter on index summaries.
@@ -113,8 +113,8 @@ func (s *Snapshot) fileAt(p eventstore.Position) int {
 	return i
 }
 
-// failed records a read error, so that Reader.Read can tell it from the caller's own errors.
-func (s *Snapshot) failed(err error) error {
+// recordFailure records a read error, so that Reader.Read can tell it from the caller's own errors.
+func (s *Snapshot) recordFailure(err error) error {
 	if err != nil {
 		s.failure = err
 	}
@@ -124,15 +124,15 @@ func (s *Snapshot) failed(err error) error {
 // skip returns nil if the snapshot may go on after a read error in a file, and otherwise records and returns the error.
 func (s *Snapshot) skip(f *indexedFile, failure error) error {
 	if failure = f.Blame(failure); s.skipped == nil {
-		return s.failed(failure)
+		return s.recordFailure(failure)
 	}
 	if errors.Is(failure, fs.ErrNotExist) && !s.skipped.Has(&f.File) { // an erasure may have replaced the file, which is no damage
 		m, err := layout.ReadManifest(s.dir)
 		if err != nil || !slices.ContainsFunc(m.Files, func(listed layout.File) bool { return listed.Name == f.Name }) {
-			return s.failed(cmp.Or(err, failure))
+			return s.recordFailure(cmp.Or(err, failure))
 		}
 	}
-	return s.failed(s.skipped.Absorb(s.ctx, failure))
+	return s.recordFailure(s.skipped.Absorb(s.ctx, failure))
 }
 
 // index returns the index of a file. That of a skipped file is empty.
@@ -172,7 +172,7 @@ func (s *Snapshot) block(f *indexedFile, x *index.Index, n int) ([]*wire.Event, 
 		return events, nil
 	}
 	b, c := &x.Blocks[n], &s.cursor
-	if c.Fragment != (Fragment{f, b.Chunk}) || c.passed > b.Skip {
+	if c.Fragment != (Fragment{f, b.Chunk}) || c.eventsRead > b.Skip {
 		if err := s.openCursor(f, x, b.Chunk); err != nil {
 			return nil, s.skip(f, err)
 		}
@@ -182,7 +182,7 @@ func (s *Snapshot) block(f *indexedFile, x *index.Index, n int) ([]*wire.Event, 
 		size   int
 	)
 	err := cmp.Or(s.ctx.Err(), c.events.SkipTo(b.Skip))
-	for c.passed = b.Skip; err == nil && c.passed < b.Skip+b.Events; c.passed++ {
+	for c.eventsRead = b.Skip; err == nil && c.eventsRead < b.Skip+b.Events; c.eventsRead++ {
 		var e *wire.Event
 		if e, err = c.events.Next(); e == nil {
 			err = cmp.Or(err, io.ErrUnexpectedEOF)

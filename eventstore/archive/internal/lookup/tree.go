@@ -47,7 +47,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 	for i := range stored { // open the Merkle segments anew for each call: they are not safe for concurrent use
 		open, err := tree.Open(stored[i])
 		if err != nil {
-			return nil, s.failed(err)
+			return nil, s.recordFailure(err)
 		}
 		s.trees[n] = append(s.trees[n], open)
 	}

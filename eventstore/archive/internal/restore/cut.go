@@ -199,7 +199,7 @@ func (r *Restore) recordBaseState(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	var list string
-	if err := tx.QueryRow(ctx, inferCatalogSQL, r.undeclared(from)...).Scan(&list, nil); err != nil {
+	if err := tx.QueryRow(ctx, inferCatalogSQL, r.inferredChannelArgs(from)...).Scan(&list, nil); err != nil {
 		return err
 	}
 	r.notef("Channels, links, users, relays and schedules declared before position %d are missing. "+
@@ -207,10 +207,10 @@ func (r *Restore) recordBaseState(ctx context.Context, tx pgx.Tx) error {
 	return nil
 }
 
-// undeclared returns the parameters of inferredChannelsSQL, for a snapshot of the catalog before a position.
-func (r *Restore) undeclared(before eventstore.Position) []any {
+// inferredChannelArgs returns the parameters of inferredChannelsSQL, for a snapshot of the catalog before a position.
+func (r *Restore) inferredChannelArgs(before eventstore.Position) []any {
 	guessed := map[eventstore.ChannelID]bool{}
-	for _, g := range r.guessed {
+	for _, g := range r.guessedChannels {
 		guessed[g.ID] = true
 	}
 	var (

@@ -99,7 +99,7 @@ where t.last_position >= $2 and t.last_position > (select coalesce(max(s.covered
 // unseal drops the seals that cannot be verified without the damaged files. The broker seals those events again.
 func (r *Restore) unseal(ctx context.Context, tx pgx.Tx) error {
 	first, from, spared := r.manifest.Files[0], r.damage.List()[0].From, r.result.From
-	for _, fault := range r.refuted {
+	for _, fault := range r.overriddenFaults {
 		r.notef("Positions %d to %d do not match their seal: %s.", fault.From, fault.To, fault.Detail)
 		from = min(from, fault.From)
 	}
@@ -154,7 +154,7 @@ select leat_core.catalog_known()`
 
 // openGaps drops the empty partitions of the gaps before the restore point, and makes up for lost declarations.
 func (r *Restore) openGaps(ctx context.Context, tx pgx.Tx) error {
-	gaps := r.missing()
+	gaps := r.gapsBeforeRestorePoint()
 	for _, gap := range gaps {
 		rows, _ := tx.Query(ctx, gapPartitionsSQL, gap[0], gap[1])
 		drops, err := pgx.CollectRows(rows, pgx.RowTo[string])
@@ -177,15 +177,15 @@ func (r *Restore) openGaps(ctx context.Context, tx pgx.Tx) error {
 	if err := tx.QueryRow(ctx, catalogKnownSQL).Scan(&known); err != nil || known || len(r.gaps) == 0 {
 		return err
 	}
-	err := tx.QueryRow(ctx, patchCatalogSQL, r.undeclared(r.result.To+1)...).Scan(&inferred, nil)
+	err := tx.QueryRow(ctx, patchCatalogSQL, r.inferredChannelArgs(r.result.To+1)...).Scan(&inferred, nil)
 	if inferred != nil {
 		r.notef("These channels were inferred from their events, and have default policies: %s.", *inferred)
 	}
 	return err
 }
 
-// missing returns the gaps that begin before the restore point.
-func (r *Restore) missing() [][2]eventstore.Position {
+// gapsBeforeRestorePoint returns the gaps that begin before the restore point.
+func (r *Restore) gapsBeforeRestorePoint() [][2]eventstore.Position {
 	return slices.DeleteFunc(slices.Clone(r.gaps), func(gap [2]eventstore.Position) bool { return gap[0] > r.result.To })
 }
 
@@ -207,7 +207,7 @@ where c.id in (select e.channel_id from leat_core.rare_log('{stream.trimmed}', $
 
 // finishGaps makes the rebuilt queues and streams show the gaps. It returns the gaps for the log.restored event, or nil.
 func (r *Restore) finishGaps(ctx context.Context, tx pgx.Tx) ([]byte, error) {
-	if r.result.Missing = r.missing(); len(r.result.Missing) == 0 {
+	if r.result.Missing = r.gapsBeforeRestorePoint(); len(r.result.Missing) == 0 {
 		return nil, nil
 	}
 	var (

@@ -111,8 +111,8 @@ from leat.archive_restore r`
 
 // chunk is the input of one COPY.
 type chunk struct {
-	rows []byte
-	done int64 // number of archived events up to the end of this chunk
+	rows        []byte
+	eventsSoFar int64 // number of archived events up to the end of this chunk
 }
 
 // load copies the events that the log lacks. Decoding and writing overlap.
@@ -139,7 +139,7 @@ func (r *Restore) load(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			r.config.Progress("loading", c.done, r.events)
+			r.config.Progress("loading", c.eventsSoFar, r.events)
 		}
 		return nil
 	})

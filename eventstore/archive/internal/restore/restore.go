@@ -50,15 +50,15 @@ type Restored struct {
 
 // Restore fills the log of an empty database from an archive.
 type Restore struct {
-	config   Config
-	dir      storage.Store
-	manifest layout.Manifest
-	events   int64
-	survey   *logrows.Survey
-	guessed  []eventstore.GuessedChannel
-	seals    []eventstore.Seal       // seals whose log.sealed events come after the archive's end
-	refuted  []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
-	verified verify.Verified
+	config           Config
+	dir              storage.Store
+	manifest         layout.Manifest
+	events           int64
+	survey           *logrows.Survey
+	guessedChannels  []eventstore.GuessedChannel
+	seals            []eventstore.Seal       // seals whose log.sealed events come after the archive's end
+	overriddenFaults []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
+	verified         verify.Verified
 
 	damage   *layout.DamageList
 	readable []layout.File            // the files to load; those with a damaged tree file are marked as having none
@@ -98,7 +98,7 @@ func New(ctx context.Context, config Config) (r *Restore, err error) {
 	if err := r.survey.IdentifyAll(r.dir, r.readable); err != nil {
 		return nil, err
 	}
-	r.guessed = r.survey.Guess()
+	r.guessedChannels = r.survey.Guess()
 	if err := r.verifyFiles(ctx); err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (r *Restore) Run(ctx context.Context, pool *pgxpool.Pool, rebuild func(cont
 	if err := r.load(ctx); err != nil {
 		return Restored{}, fmt.Errorf("load the events: %w", err)
 	}
-	if err := r.step(ctx, r.settle); err != nil {
+	if err := r.step(ctx, r.verifyAndTruncate); err != nil {
 		return Restored{}, err
 	}
 	r.config.Progress("rebuilding", 0, 1)
@@ -150,8 +150,8 @@ select coalesce(r.until, $1), coalesce(r.last_position, 0), r.notes from leat.ar
 const saveRestoreSQL = `-- archive.saveRestore
 update leat.archive_restore set until = $1, last_position = $2, notes = $3`
 
-// settle verifies the loaded events and truncates the log at the restore point, unless an earlier attempt has done so.
-func (r *Restore) settle(ctx context.Context, tx pgx.Tx) error {
+// verifyAndTruncate verifies the loaded events and truncates the log at the restore point, unless an earlier attempt has done so.
+func (r *Restore) verifyAndTruncate(ctx context.Context, tx pgx.Tx) error {
 	until, earlier := "the end", ""
 	if r.config.Until > 0 {
 		until = r.config.Until.String()

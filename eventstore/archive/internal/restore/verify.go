@@ -41,7 +41,7 @@ func (r *Restore) verifyFiles(ctx context.Context) error {
 		r.verified = v.Result
 		return ctx.Err()
 	case r.config.Reseal:
-		r.refuted = []eventstore.ChainFault{{From: v.Doubt, To: r.manifest.Last(), Detail: err.Error()}}
+		r.overriddenFaults = []eventstore.ChainFault{{From: v.Doubt, To: r.manifest.Last(), Detail: err.Error()}}
 		return nil
 	default:
 		return fmt.Errorf("events of the archive do not match their seals: %w. To restore it unverified, repeat the command with --reseal", err)
@@ -70,7 +70,7 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 		faults = slices.Concat(earlier, faults)
 	}
 	if len(faults) == 0 { // fall back to the faults found in the files, which locate a change less precisely
-		faults = r.refuted
+		faults = r.overriddenFaults
 	}
 	if err != nil || len(faults) == 0 {
 		return err
@@ -88,14 +88,14 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 			break
 		}
 		cause := "The archive was changed"
-		if len(r.guessed) > 0 {
+		if len(r.guessedChannels) > 0 {
 			cause += ", or an earlier release wrote it and its channel ids cannot be derived"
 		}
 		return fmt.Errorf("positions %d to %d %s: %s. %s. To restore it unverified, repeat the command with --reseal", f.From, f.To, why, f.Detail, cause)
 	}
 	r.notef("Positions %d to %d %s. The seals from there on were dropped, so later digests no longer verify. Start a new archive.", faults[0].From, faults[0].To, why)
-	if len(r.guessed) > 0 {
-		r.notef("The ids of %d channels are unconfirmed. Check deadLetterTo in all policies.", len(r.guessed))
+	if len(r.guessedChannels) > 0 {
+		r.notef("The ids of %d channels are unconfirmed. Check deadLetterTo in all policies.", len(r.guessedChannels))
 	}
 	if _, err := tx.Exec(ctx, dropSealsSQL, faults[0].From); err != nil {
 		return err
@@ -108,7 +108,7 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFault, error) {
 	begin, end := r.result.From-1, r.manifest.End()
 	current := eventstore.ImportedLog{
-		Begin: eventstore.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessed,
+		Begin: eventstore.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessedChannels,
 		SealEnds: r.manifest.Files[len(r.manifest.Files)-1].SealEnds, Seals: r.seals,
 		Progress: func(to eventstore.Position) { r.config.Progress("verifying", int64(to-begin), int64(end.To-begin)) },
 	}

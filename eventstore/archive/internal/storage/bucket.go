@@ -17,18 +17,18 @@ import (
 )
 
 const (
-	timeout       = 2 * time.Minute // timeout of a small request, including retries
-	slowestUpload = 64 << 10        // bytes per second
-	largestPut    = 5 << 30         // S3 takes larger objects only in parts
+	timeout                 = 2 * time.Minute // timeout of a small request, including retries
+	minUploadBytesPerSecond = 64 << 10        // bytes per second
+	maxPutBytes             = 5 << 30         // S3 takes larger objects only in parts
 )
 
 // bucket is a Store in an S3 bucket. The library retries failed requests with backoff.
 type bucket struct {
-	ctx    context.Context //nolint:containedctx // io.ReaderAt has no place for it
-	client minio.Core
-	name   string
-	prefix string       // empty, or with a slash at its end
-	probed *atomic.Bool // the server is known to honor conditional writes
+	ctx                    context.Context //nolint:containedctx // io.ReaderAt has no place for it
+	client                 minio.Core
+	name                   string
+	prefix                 string       // empty, or with a slash at its end
+	supportsConditionalPut *atomic.Bool // the server is known to honor conditional writes
 }
 
 // newBucket parses what follows s3://. As in the AWS CLI, the prefix is not percent-encoded.
@@ -40,7 +40,7 @@ func newBucket(ctx context.Context, path string) (Store, error) {
 	if err := s3utils.CheckValidBucketName(name); err != nil {
 		return nil, fmt.Errorf("s3://%s: %w", path, err)
 	}
-	b := &bucket{ctx: ctx, name: name, probed: new(atomic.Bool)}
+	b := &bucket{ctx: ctx, name: name, supportsConditionalPut: new(atomic.Bool)}
 	for part := range strings.SplitSeq(prefix, "/") {
 		if part == "." || part == ".." {
 			return nil, fmt.Errorf("s3://%s: a prefix cannot have the part %q", path, part)
@@ -61,17 +61,17 @@ func (b *bucket) Path(name string) string { return "s3://" + b.name + "/" + b.pr
 func (b *bucket) Create() error           { return nil }
 func (b *bucket) Leased() bool            { return true }
 
-func (b *bucket) With(ctx context.Context) Store { return b.with(ctx) }
+func (b *bucket) With(ctx context.Context) Store { return b.withContext(ctx) }
 
-func (b *bucket) with(ctx context.Context) *bucket {
+func (b *bucket) withContext(ctx context.Context) *bucket {
 	same := *b
 	same.ctx = ctx
 	return &same
 }
 
-// failed translates an S3 error, and adds the file's name to it. A missing bucket is not reported as fs.ErrNotExist,
+// wrapError translates an S3 error, and adds the file's name to it. A missing bucket is not reported as fs.ErrNotExist,
 // because it would then look like an empty archive.
-func (b *bucket) failed(op, name string, err error) error {
+func (b *bucket) wrapError(op, name string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -98,7 +98,7 @@ func (b *bucket) Open(name string, size int64) (File, error) {
 		defer cancel()
 		info, err := b.client.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
 		if err != nil {
-			return nil, b.failed("open", name, err)
+			return nil, b.wrapError("open", name, err)
 		}
 		size = info.Size
 	}
@@ -125,12 +125,12 @@ func (b *bucket) List() (map[string]int64, error) {
 	sizes := map[string]int64{}
 	for info := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix}) {
 		if info.Err != nil {
-			return nil, b.failed("list", "", info.Err)
+			return nil, b.wrapError("list", "", info.Err)
 		}
 		sizes[strings.TrimPrefix(info.Key, b.prefix)] = info.Size
 		stalled.Reset(timeout)
 	}
-	return sizes, b.failed("list", "", ctx.Err()) // the iterator stops without an error when its context ends
+	return sizes, b.wrapError("list", "", ctx.Err()) // the iterator stops without an error when its context ends
 }
 
 func (b *bucket) Write(name string, write func(*os.File) error) error {
@@ -147,13 +147,13 @@ func (b *bucket) Write(name string, write func(*os.File) error) error {
 }
 
 func (b *bucket) put(name string, content *io.SectionReader, options minio.PutObjectOptions) (Version, error) {
-	ctx, cancel := context.WithTimeout(b.ctx, timeout+time.Duration(content.Size()/slowestUpload)*time.Second)
+	ctx, cancel := context.WithTimeout(b.ctx, timeout+time.Duration(content.Size()/minUploadBytesPerSecond)*time.Second)
 	defer cancel()
 	// Buckets with Object Lock require the MD5. Multipart upload is disabled, so that a killed process leaves no
 	// orphaned parts.
-	options.SendContentMd5, options.DisableContentSha256, options.DisableMultipart = true, true, content.Size() <= largestPut
+	options.SendContentMd5, options.DisableContentSha256, options.DisableMultipart = true, true, content.Size() <= maxPutBytes
 	info, err := b.client.Client.PutObject(ctx, b.name, b.prefix+name, content, content.Size(), options)
-	return Version(info.ETag), b.failed("write", name, err)
+	return Version(info.ETag), b.wrapError("write", name, err)
 }
 
 // putIf is a conditional write: it succeeds only if the file still has the old version.
@@ -166,7 +166,7 @@ func (b *bucket) putIf(name string, data []byte, old Version) (Version, error) {
 	}
 	version, err := b.put(name, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), options)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = b.failed("write", name, ErrChanged)
+		err = b.wrapError("write", name, ErrChanged)
 	}
 	return version, err
 }
@@ -186,7 +186,7 @@ func (b *bucket) Swap(name string, data []byte, old Version) (Version, error) {
 func (b *bucket) Remove(name string) error {
 	ctx, cancel := context.WithTimeout(b.ctx, timeout)
 	defer cancel()
-	err := b.failed("remove", name, b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
+	err := b.wrapError("remove", name, b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -19,10 +19,10 @@ const (
 // temporary files without names. A Cache is not safe for concurrent use.
 type Cache struct {
 	Store
-	*copies
+	*downloadCache
 }
 
-type copies struct {
+type downloadCache struct {
 	list  []*download // in LRU order, most recently opened last
 	bytes int64
 }
@@ -35,10 +35,10 @@ type download struct {
 }
 
 // NewCache returns a Cache, which has to be closed.
-func NewCache(s Store) Cache { return Cache{s, &copies{}} }
+func NewCache(s Store) Cache { return Cache{s, &downloadCache{}} }
 
 // With returns a Cache with another context that shares the downloaded files.
-func (c Cache) With(ctx context.Context) Store { return Cache{c.Store.With(ctx), c.copies} }
+func (c Cache) With(ctx context.Context) Store { return Cache{c.Store.With(ctx), c.downloadCache} }
 
 // Open opens a file, and downloads it first if it is in a bucket and not cached. The result has the file's actual size,
 // even if size differs.
@@ -98,7 +98,7 @@ func (c Cache) Close() {
 	}
 }
 
-func (c *copies) take(name string) *download {
+func (c *downloadCache) take(name string) *download {
 	i := slices.IndexFunc(c.list, func(d *download) bool { return d.name == name })
 	if i < 0 {
 		return nil
@@ -108,7 +108,7 @@ func (c *copies) take(name string) *download {
 	return d
 }
 
-func (c *copies) drop(name string) {
+func (c *downloadCache) drop(name string) {
 	if d := c.take(name); d != nil {
 		_ = d.file.Close() // the file is discarded, so the error does not matter
 	}

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	leaseName = "lock.json"
-	leaseTime = 15 * time.Second // a lease expires this long after its last renewal
-	renewal   = 2 * time.Second
+	leaseName          = "lock.json"
+	leaseTime          = 15 * time.Second // a lease expires this long after its last renewal
+	leaseRenewInterval = 2 * time.Second
 )
 
 // Lock takes a lease on the archive, and renews it until unlock is called. The lease only prevents duplicated work.
@@ -29,11 +29,11 @@ func (b *bucket) Lock() (unlock func() error, err error) {
 	probed := b.probe()
 	go func() {
 		defer close(ended)
-		b.with(ctx).hold(version, stop)
+		b.withContext(ctx).keepLease(version, stop)
 	}()
 	unlock = func() error {
 		defer cancel()
-		defer time.AfterFunc(renewal, cancel).Stop()
+		defer time.AfterFunc(leaseRenewInterval, cancel).Stop()
 		close(stop)
 		<-ended
 		return nil
@@ -71,13 +71,13 @@ func (b *bucket) acquire() (Version, error) {
 		select {
 		case <-b.ctx.Done():
 			return "", b.ctx.Err()
-		case <-time.After(renewal / 4):
+		case <-time.After(leaseRenewInterval / 4):
 		}
 	}
 }
 
-// hold renews the lease until stop, and then releases it. If either fails, the lease expires.
-func (b *bucket) hold(version Version, stop <-chan struct{}) {
+// keepLease renews the lease until stop, and then releases it. If either fails, the lease expires.
+func (b *bucket) keepLease(version Version, stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
@@ -85,7 +85,7 @@ func (b *bucket) hold(version Version, stop <-chan struct{}) {
 				_ = b.Remove(leaseName)
 			}
 			return
-		case <-time.After(renewal):
+		case <-time.After(leaseRenewInterval):
 		}
 		if next, err := b.Swap(leaseName, leaseText(), version); err == nil {
 			version = next
@@ -98,7 +98,7 @@ func (b *bucket) hold(version Version, stop <-chan struct{}) {
 // probe checks that the server enforces conditional writes, by trying two that must fail. Some servers accept
 // conditions but ignore them.
 func (b *bucket) probe() error {
-	if b.probed.Load() {
+	if b.supportsConditionalPut.Load() {
 		return nil
 	}
 	for _, wrong := range []Version{"", "00000000000000000000000000000000"} {
@@ -109,6 +109,6 @@ func (b *bucket) probe() error {
 			return err
 		}
 	}
-	b.probed.Store(true)
+	b.supportsConditionalPut.Store(true)
 	return nil
 }

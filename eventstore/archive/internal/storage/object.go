@@ -9,8 +9,8 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// resumptions is how many responses in a row may break off without any data.
-const resumptions = 3
+// maxEmptyRetries is how many responses in a row may break off without any data.
+const maxEmptyRetries = 3
 
 // errNoBytes marks an empty response, which some servers send for a range beyond the end of an object.
 var errNoBytes = errors.New("the range is empty")
@@ -32,10 +32,10 @@ type object struct {
 func (o *object) Size() int64 { return o.size }
 
 func (o *object) Read(p []byte) (n int, err error) {
-	for range resumptions {
+	for range maxEmptyRetries {
 		if o.body == nil && o.offset != o.size {
 			if err := o.request(); err != nil {
-				return 0, o.bucket.failed("read", o.name, err)
+				return 0, o.bucket.wrapError("read", o.name, err)
 			}
 		}
 		if o.offset == o.size {
@@ -54,7 +54,7 @@ func (o *object) Read(p []byte) (n int, err error) {
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
-	return 0, o.bucket.failed("read", o.name, err)
+	return 0, o.bucket.wrapError("read", o.name, err)
 }
 
 // request asks for the rest of the object.

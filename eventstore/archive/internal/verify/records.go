@@ -14,12 +14,12 @@ import (
 type records struct {
 	chain         eventstore.OfflineChain
 	erasures      tree.Erasures
-	recorded      map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
+	rewrites      map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
 	archived      map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
 	rewrittenEnds map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
 	drops         map[eventstore.Position]drop
-	dropped       eventstore.Position      // the end of what retention has dropped
-	restored      eventstore.Position      // the last log.restored event
+	droppedTo     eventstore.Position      // the end of what retention has dropped
+	lastRestore   eventstore.Position      // the last log.restored event
 	Missing       [][2]eventstore.Position // what restores have gone on without
 }
 
@@ -31,12 +31,12 @@ type drop struct {
 
 func newRecords() records {
 	return records{
-		recorded: map[tree.Rewrite]bool{}, archived: map[eventstore.Digest]eventstore.ArchivedRange{},
+		rewrites: map[tree.Rewrite]bool{}, archived: map[eventstore.Digest]eventstore.ArchivedRange{},
 		rewrittenEnds: map[eventstore.Position]bool{}, drops: map[eventstore.Position]drop{},
 	}
 }
 
-func (r *records) note(e *wire.Event) (err error) {
+func (r *records) addEvent(e *wire.Event) (err error) {
 	switch eventstore.Kind(e.Kind) {
 	case eventstore.LogArchived:
 		var file eventstore.ArchivedRange
@@ -46,19 +46,19 @@ func (r *records) note(e *wire.Event) (err error) {
 		var data tree.Resealed
 		err = json.Unmarshal(e.Data, &data)
 		for _, rewrite := range data.Rewrites {
-			r.recorded[rewrite] = true
+			r.rewrites[rewrite] = true
 		}
 	case eventstore.LogDropped:
 		var d drop
 		if err = json.Unmarshal(e.Data, &d); d.To < e.Position {
-			r.drops[e.Position], r.dropped = d, max(r.dropped, d.To)
+			r.drops[e.Position], r.droppedTo = d, max(r.droppedTo, d.To)
 		}
 	case eventstore.LogRestored:
 		var data struct {
 			Missing [][2]eventstore.Position `json:"missing"`
 		}
 		err = json.Unmarshal(e.Data, &data)
-		if r.restored = e.Position; data.Missing != nil { // it repeats the gaps of earlier restores
+		if r.lastRestore = e.Position; data.Missing != nil { // it repeats the gaps of earlier restores
 			r.Missing = data.Missing
 		}
 	default:
@@ -77,7 +77,7 @@ func (v *Verifier) checkReceipts(context.Context) error {
 			continue
 		}
 		if err := v.Keys.CheckReceipt(f.Receipt, f.SHA256); err != nil {
-			return v.changed(i, "%w", err)
+			return v.fileChangedError(i, "%w", err)
 		}
 		if v.Keys == nil {
 			v.Result.UncheckedReceipts = append(v.Result.UncheckedReceipts, f.Name)
@@ -93,7 +93,7 @@ func (v *Verifier) checkReceipts(context.Context) error {
 // restore may have undone that event, or retention may have dropped it before archiving began. Also, edits to events
 // that the log had already dropped are listed in no erasure event, and carry no reference to one.
 func (v *Verifier) mayLackErasure(c *tree.Claim) bool {
-	return c.Position <= v.restored || c.Position <= v.dropped && c.Marker < v.Result.From
+	return c.Position <= v.lastRestore || c.Position <= v.droppedTo && c.Marker < v.Result.From
 }
 
 // checkClaims verifies that a recorded erasure justifies every rewritten field in the archive. If the new value cannot
@@ -107,12 +107,12 @@ func (v *Verifier) checkClaims(context.Context) error {
 			if n == 0 || claims[n-1].Position != c.Position {
 				v.Result.Erased++
 			}
-			accounted, confirmed := v.erasures.Account(c) > 0, v.recorded[c.Rewrite] || v.archived[f.SHA256].Erased > 0
+			accounted, confirmed := v.erasures.Account(c) > 0, v.rewrites[c.Rewrite] || v.archived[f.SHA256].Erased > 0
 			switch {
 			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
 			case c.Position < v.damagedTo: // the erasure's events may be in a damaged file
 			case (accounted || c.Marker == 0) && f.Kept() && f.Erased > 0 && !v.rewrittenEnds[f.To]:
-				v.unproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
+				v.markUnproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
 			case accounted:
 				v.Doubt = c.Position
 				return fmt.Errorf("%s has a rewritten %s in event %d that the log does not confirm: it was changed, or leat archive has to run again",

@@ -18,12 +18,12 @@ func (v *Verifier) checkChain(ctx context.Context) error {
 	m := &v.manifest
 	seals, broken, err := v.chain.Link(eventstore.ChainPoint{To: v.Result.From - 1, Digest: m.Files[0].Previous}, m.End())
 	if err != nil {
-		return v.changed(v.fileOf(broken), "%w", err)
+		return v.fileChangedError(v.fileOf(broken), "%w", err)
 	}
 	if n := len(seals); n > 0 && seals[n-1].To >= v.treeFrom {
-		return v.changed(len(m.Files)-1, "the seals of the positions %d to %d are missing", seals[n-1].From, seals[n-1].To)
+		return v.fileChangedError(len(m.Files)-1, "the seals of the positions %d to %d are missing", seals[n-1].From, seals[n-1].To)
 	}
-	if len(v.unsalted) == 0 && !m.Files[0].Kept() {
+	if len(v.unsaltedFiles) == 0 && !m.Files[0].Kept() {
 		return nil
 	}
 	survey, err := logrows.NewSurvey(ctx, v.dir, m.Files, v.Result.From, func(int64) {})
@@ -33,16 +33,16 @@ func (v *Verifier) checkChain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c := unsaltedCheck{Verifier: v, survey: survey, guessed: survey.Guess(), seals: seals}
+	c := unsaltedCheck{Verifier: v, survey: survey, guessedChannels: survey.Guess(), seals: seals}
 	for i := range m.Files {
-		if v.unsalted[i] && !m.Files[i].Kept() {
+		if v.unsaltedFiles[i] && !m.Files[i].Kept() {
 			if err := c.file(ctx, i); err != nil {
 				return err
 			}
 		}
 	}
 	if len(c.seals) > 0 {
-		return v.changed(v.fileOf(c.seals[0].From), "the events of the positions %d to %d are gone", c.seals[0].From, c.seals[0].To)
+		return v.fileChangedError(v.fileOf(c.seals[0].From), "the events of the positions %d to %d are gone", c.seals[0].From, c.seals[0].To)
 	}
 	return c.checkKept(ctx)
 }
@@ -51,9 +51,9 @@ func (v *Verifier) checkChain(ctx context.Context) error {
 // rows, as a restore does, and compares each sealed range of rows with its recorded digest.
 type unsaltedCheck struct {
 	*Verifier
-	survey  *logrows.Survey
-	guessed []eventstore.GuessedChannel
-	seals   []eventstore.Seal // seals still to check
+	survey          *logrows.Survey
+	guessedChannels []eventstore.GuessedChannel
+	seals           []eventstore.Seal // seals still to check
 
 	rows   [][][]byte // rows of the current seal
 	erased bool       // an event in the sealed range being checked was erased
@@ -73,7 +73,7 @@ func (c *unsaltedCheck) file(ctx context.Context, i int) error {
 			return err
 		}
 		if len(c.seals) == 0 || e.Position < c.seals[0].From {
-			return c.changed(i, "event %d was not sealed", e.Position)
+			return c.fileChangedError(i, "event %d was not sealed", e.Position)
 		}
 		c.erased = c.erased || eventdata.IsErased(e)
 		return cmp.Or(c.addRow(i, e), ctx.Err())
@@ -87,7 +87,7 @@ func (c *unsaltedCheck) file(ctx context.Context, i int) error {
 func (c *unsaltedCheck) addRow(i int, e *wire.Event) error {
 	channel := c.survey.ChannelOf(e)
 	if channel == nil && e.Channel != "" {
-		return c.changed(i, "event %d has a channel that was never declared", e.Position)
+		return c.fileChangedError(i, "event %d has a channel that was never declared", e.Position)
 	}
 	var row logrows.Rows
 	e.Kind = eventdata.CurrentKind(e)
@@ -104,11 +104,11 @@ func (c *unsaltedCheck) compare(i int, to eventstore.Position) error {
 		seal := c.seals[0]
 		_, noted := c.archived[f.SHA256]
 		switch {
-		case c.erased && noted, c.chain.Matches(seal, c.rows, f.SealEnds, c.guessed):
+		case c.erased && noted, c.chain.Matches(seal, c.rows, f.SealEnds, c.guessedChannels):
 		case c.erased && i >= len(c.manifest.Files)-1 || c.erased && f.Erased > c.Result.To:
-			c.unproven(f)
+			c.markUnproven(f)
 		default:
-			return c.changed(i, "positions %d to %d do not match their seal", seal.From, seal.To)
+			return c.fileChangedError(i, "positions %d to %d do not match their seal", seal.From, seal.To)
 		}
 	}
 	return nil
@@ -161,7 +161,7 @@ func (k *keptCheck) file(ctx context.Context, i int) error {
 			return err
 		}
 		if len(k.blocks) == 0 {
-			return k.changed(i, "retention has not kept event %d", e.Position)
+			return k.fileChangedError(i, "retention has not kept event %d", e.Position)
 		}
 		if s := open.At(e.Position); s != nil {
 			leaf, _ := s.Hash(e) // cannot fail: this event has already been verified
@@ -181,12 +181,12 @@ func (k *keptCheck) compare(to eventstore.Position) error {
 		f := &k.manifest.Files[i]
 		switch _, noted := k.archived[f.SHA256]; {
 		case int64(len(k.rows)) != block.Events:
-			return k.changed(i, "it has %d events up to position %d, but retention has kept %d", len(k.rows), block.To, block.Events)
+			return k.fileChangedError(i, "it has %d events up to position %d, but retention has kept %d", len(k.rows), block.To, block.Events)
 		case k.erased && noted, k.chain.MatchesKept(block, k.rows, k.leaves):
 		case k.erased && f.Erased > 0 && !k.rewrittenEnds[f.To]:
-			k.unproven(f)
+			k.markUnproven(f)
 		default:
-			return k.changed(i, "the events up to position %d are not those that retention has kept", block.To)
+			return k.fileChangedError(i, "the events up to position %d are not those that retention has kept", block.To)
 		}
 		clear(k.leaves)
 	}

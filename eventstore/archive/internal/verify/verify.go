@@ -66,14 +66,14 @@ type Verifier struct {
 
 	damagedTo eventstore.Position // the end of the last damaged file so far
 
-	last              tree.Stored         // the last Merkle tree segment read so far
+	lastSegment       tree.Stored         // the last Merkle tree segment read so far
 	treeFrom          eventstore.Position // where the Merkle tree starts; older releases sealed the events before it
-	unsigned          int                 // index of the first file with events after the last trusted checkpoint
+	firstUnsignedFile int                 // index of the first file with events after the last trusted checkpoint
 	signed            bool                // the last Merkle segment has a checkpoint signed by a trusted key
 	reachedCheckpoint bool                // the Merkle tree has reached the size of VerifyConfig.Checkpoint
 
-	unsalted map[int]bool         // files with events that the Merkle tree does not cover
-	claims   map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
+	unsaltedFiles map[int]bool         // files with events that the Merkle tree does not cover
+	claims        map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
 	records
 }
 
@@ -106,7 +106,7 @@ func New(config Config, dir storage.Store, m *layout.Manifest, damage *layout.Da
 	v := &Verifier{
 		Config: config, dir: dir, manifest: *m, Result: Verified{Files: len(m.Files), From: m.CompleteFrom(), To: m.Last()},
 		damage: damage, progress: progress, Doubt: m.Files[0].From, treeFrom: math.MaxInt64,
-		unsalted: map[int]bool{}, claims: map[int][]tree.Claim{}, records: newRecords(),
+		unsaltedFiles: map[int]bool{}, claims: map[int][]tree.Claim{}, records: newRecords(),
 	}
 	if config.Checkpoint != nil {
 		v.Result.ErasuresSince = new(0)
@@ -134,7 +134,7 @@ func (v *Verifier) Run(ctx context.Context) error {
 	return nil
 }
 
-func (v *Verifier) changed(i int, format string, args ...any) error {
+func (v *Verifier) fileChangedError(i int, format string, args ...any) error {
 	v.Doubt = v.manifest.Files[i].From
 	return fmt.Errorf("%s was changed: %w", v.manifest.Files[i].Name, fmt.Errorf(format, args...))
 }
@@ -144,15 +144,15 @@ func (v *Verifier) fileOf(p eventstore.Position) int {
 	return max(0, slices.IndexFunc(v.manifest.Files, func(f layout.File) bool { return f.To >= p }))
 }
 
-func (v *Verifier) unproven(f *layout.File) {
+func (v *Verifier) markUnproven(f *layout.File) {
 	if !slices.Contains(v.Result.Unproven, f.Name) {
 		v.Result.Unproven = append(v.Result.Unproven, f.Name)
 	}
 }
 
-// suspects names the files that may have been tampered with: from the last trusted checkpoint up to file i.
-func (v *Verifier) suspects(i int) string {
-	if first := min(v.unsigned, i); first < i {
+// suspectFiles names the files that may have been tampered with: from the last trusted checkpoint up to file i.
+func (v *Verifier) suspectFiles(i int) string {
+	if first := min(v.firstUnsignedFile, i); first < i {
 		return "one of the files from " + v.manifest.Files[first].Name + " to " + v.manifest.Files[i].Name
 	}
 	return v.manifest.Files[i].Name
@@ -176,11 +176,11 @@ func (v *Verifier) file(ctx context.Context, i int) error {
 	last := f.From - 1
 	err = f.Each(v.dir, func(e *wire.Event, line []byte) error {
 		if e.Position <= last || e.Position > f.To {
-			return v.changed(i, "event %d is out of order", e.Position)
+			return v.fileChangedError(i, "event %d is out of order", e.Position)
 		}
 		last = e.Position
 		if err := v.event(i, open.At(e.Position), e, line); err != nil {
-			return v.changed(i, "event %d: %w", e.Position, err)
+			return v.fileChangedError(i, "event %d: %w", e.Position, err)
 		}
 		return ctx.Err()
 	})
@@ -210,19 +210,19 @@ func (v *Verifier) event(i int, s *tree.Segment, e *wire.Event, line []byte) err
 	case e.Position >= v.treeFrom && (v.damagedTo == 0 || !v.manifest.Files[i].Kept()): // a segment of kept events may begin in an earlier file
 		return errors.New("it is not in the Merkle tree (if an earlier release wrote the file, run leat archive with this one)")
 	default:
-		v.unsalted[i] = true
+		v.unsaltedFiles[i] = true
 	}
-	return v.note(e)
+	return v.addEvent(e)
 }
 
 // segment checks a Merkle tree segment against its events, the tree before it, and the signed checkpoints.
 func (v *Verifier) segment(i int, s *tree.Segment) error {
 	if s.Events() < s.Size-s.First && s.To >= v.Result.From {
-		return v.changed(i, "events of the positions %d to %d are gone", s.From, s.To)
+		return v.fileChangedError(i, "events of the positions %d to %d are gone", s.From, s.To)
 	}
-	if v.last.To < v.damagedTo { // continue from the hashes that the segment has of the tree before it
-		v.last.Size = s.First
-		v.last.Root, _ = s.RootAt(s.First) // Follows reports an error
+	if v.lastSegment.To < v.damagedTo { // continue from the hashes that the segment has of the tree before it
+		v.lastSegment.Size = s.First
+		v.lastSegment.Root, _ = s.RootAt(s.First) // Follows reports an error
 		v.reachedCheckpoint = v.reachedCheckpoint || v.Checkpoint != nil && v.Checkpoint.Size < s.First
 	}
 	given, due := eventstore.Digest{}, v.Checkpoint != nil && !v.reachedCheckpoint && v.Checkpoint.Size <= s.Size
@@ -231,16 +231,16 @@ func (v *Verifier) segment(i int, s *tree.Segment) error {
 	}
 	claims, err := s.Verify()
 	if err != nil {
-		return v.changed(i, "positions %d to %d: %w", s.From, s.To, err)
+		return v.fileChangedError(i, "positions %d to %d: %w", s.From, s.To, err)
 	}
-	if !s.Follows(&v.last) {
-		return fmt.Errorf("%s was changed: the events after position %d do not continue the tree", v.suspects(i), v.last.To)
+	if !s.Follows(&v.lastSegment) {
+		return fmt.Errorf("%s was changed: the events after position %d do not continue the tree", v.suspectFiles(i), v.lastSegment.To)
 	}
 	if v.reachedCheckpoint = v.reachedCheckpoint || due; due && given != v.Checkpoint.Root {
 		first := v.manifest.Files[0].Name
 		return fmt.Errorf("the archive differs from the given checkpoint, in a file from %s to %s: it was changed, or belongs to another log", first, v.manifest.Files[i].Name)
 	}
-	v.last, v.claims[i] = tree.Stored{To: s.To, Size: s.Size, Root: s.Root}, append(v.claims[i], claims...)
+	v.lastSegment, v.claims[i] = tree.Stored{To: s.To, Size: s.Size, Root: s.Root}, append(v.claims[i], claims...)
 	return v.checkpoint(i, s)
 }
 
@@ -257,12 +257,12 @@ func (v *Verifier) checkpoint(i int, s *tree.Segment) error {
 	case errors.Is(err, evidence.ErrUnknownKey): // skip this checkpoint: a later one may be signed with a trusted key
 		return nil
 	case err != nil:
-		return v.changed(i, "%w", err)
+		return v.fileChangedError(i, "%w", err)
 	case c.Size != s.Size || c.Root != s.Root:
-		return fmt.Errorf("%s was changed: the events up to position %d differ from their checkpoint", v.suspects(i), s.To)
+		return fmt.Errorf("%s was changed: the events up to position %d differ from their checkpoint", v.suspectFiles(i), s.To)
 	}
-	if v.signed, v.Result.Checkpoint, v.unsigned = true, &c, i; s.To == v.manifest.Files[i].To {
-		v.unsigned++
+	if v.signed, v.Result.Checkpoint, v.firstUnsignedFile = true, &c, i; s.To == v.manifest.Files[i].To {
+		v.firstUnsignedFile++
 	}
 	return nil
 }
@@ -271,11 +271,11 @@ func (v *Verifier) checkEnd(context.Context) error {
 	end := len(v.manifest.Files) - 1
 	switch {
 	case v.damagedTo == v.Result.To:
-	case v.Keys != nil && (!v.signed || v.last.To != v.Result.To):
-		return fmt.Errorf("no checkpoint that is signed with this key covers %s", v.suspects(end))
+	case v.Keys != nil && (!v.signed || v.lastSegment.To != v.Result.To):
+		return fmt.Errorf("no checkpoint that is signed with this key covers %s", v.suspectFiles(end))
 	case v.Checkpoint != nil && !v.reachedCheckpoint:
 		return fmt.Errorf("the archive ends with %s after %d events, but the given checkpoint has %d: files were removed, or it is newer than the archive",
-			v.manifest.Files[end].Name, v.last.Size, v.Checkpoint.Size)
+			v.manifest.Files[end].Name, v.lastSegment.Size, v.Checkpoint.Size)
 	}
 	return nil
 }

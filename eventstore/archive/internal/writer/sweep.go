@@ -91,8 +91,8 @@ func redundant(ctx context.Context, m *layout.Manifest, from Source, dir storage
 	if err != nil || slices.ContainsFunc(log.Undone, func(gap [2]eventstore.Position) bool { return f.From <= gap[1] && f.To >= gap[0] }) {
 		return false, err
 	}
-	if f.From > log.dropped || f.To > log.dropped {
-		return f.From > log.dropped, nil
+	if f.From > log.droppedTo || f.To > log.droppedTo {
+		return f.From > log.droppedTo, nil
 	}
 	// The file lies in the dropped range, so it may hold the events that retention preserved, with which a new archive
 	// begins. It is redundant if the log still has the same number of events in that range.
@@ -106,7 +106,7 @@ func redundant(ctx context.Context, m *layout.Manifest, from Source, dir storage
 
 // Extent describes which events are missing from a log.
 type Extent struct {
-	dropped   eventstore.Position      // retention has dropped events up to here
+	droppedTo eventstore.Position      // retention has dropped events up to here
 	droppedAt eventstore.Position      // position of the log.dropped event that records the drop
 	Undone    [][2]eventstore.Position // ranges undone by restores, with their first and last position
 }
@@ -132,7 +132,7 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 			} else if err != nil {
 				return x, fmt.Errorf("read the event at position %d: %w", e.Position, err)
 			}
-			x.dropped, x.droppedAt = data.To, e.Position
+			x.droppedTo, x.droppedAt = data.To, e.Position
 			begins[eventstore.ChainPoint{Seal: e.Position}] = x // where the hash chain starts if retention has kept some events
 			if data.Digest == "" {
 				data.To = 0 // the log had no hash chain yet when these events were dropped
@@ -140,7 +140,7 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 			begins[eventstore.ChainPoint{To: data.To}] = x
 		}
 	}
-	if x.dropped == 0 || len(x.Undone) == 0 || x.Undone[len(x.Undone)-1][1] < x.droppedAt {
+	if x.droppedTo == 0 || len(x.Undone) == 0 || x.Undone[len(x.Undone)-1][1] < x.droppedAt {
 		return x, nil
 	}
 	// Ask the log where it really begins. A restore from an archive brings dropped events back, which can undo some or
@@ -150,7 +150,7 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 		return x, fmt.Errorf("ask where the log begins: %w", err)
 	}
 	if then, known := begins[eventstore.ChainPoint{To: page.Begin.To, Seal: page.Begin.Seal}]; known {
-		x.dropped, x.droppedAt = then.dropped, then.droppedAt
+		x.droppedTo, x.droppedAt = then.droppedTo, then.droppedAt
 	}
 	return x, nil
 }
@@ -178,7 +178,7 @@ func Repair(ctx context.Context, m *layout.Manifest, from Source, dir storage.St
 		case err != nil:
 			return nil, err
 		case damage == nil:
-		case f.From <= log.dropped && (!f.Kept() || f.Seal != log.droppedAt):
+		case f.From <= log.droppedTo && (!f.Kept() || f.Seal != log.droppedAt):
 			lost.Add(f.Blame(damage))
 		default:
 			if err := verifyLog(ctx, m, from, i); err != nil {
@@ -233,7 +233,7 @@ func verifyLog(ctx context.Context, m *layout.Manifest, from Source, i int) erro
 func copyAgain(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int) error {
 	f := m.Files[i]
 	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.Writer, "" // the new copy needs a different file name
-	if err := fill(ctx, &f, from, dir, f.Events, i == 0); err != nil {
+	if err := copyFromLog(ctx, &f, from, dir, f.Events, i == 0); err != nil {
 		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
 	}
 	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // keep the old transaction boundaries, which a restored log no longer knows

@@ -108,12 +108,12 @@ func writeFile(ctx context.Context, m *layout.Manifest, from Source, dir storage
 		Format: format, From: page.Begin.To + 1, To: page.End.To,
 		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: m.Writer,
 	}
-	err = fill(ctx, &f, from, dir, page.Events, len(m.Files) == 0)
+	err = copyFromLog(ctx, &f, from, dir, page.Events, len(m.Files) == 0)
 	return f, err
 }
 
-// fill copies the file's events and its tree from the log. first is set for the archive's first file.
-func fill(ctx context.Context, f *layout.File, from Source, dir storage.Store, events int64, first bool) error {
+// copyFromLog copies the file's events and its tree from the log. first is set for the archive's first file.
+func copyFromLog(ctx context.Context, f *layout.File, from Source, dir storage.Store, events int64, first bool) error {
 	f.Name = f.WantedName()
 	var t layout.TreeFile
 	if !f.Kept() {
