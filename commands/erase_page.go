@@ -310,7 +310,7 @@ select leat_core.erase_contents($1, nullif($2, ''), nullif($3, ''), nullif($4::t
 select leat_core.append('message.erased', null, nullif($2, ''), $1, jsonb_strip_nulls(jsonb_build_object('reason', nullif($3, ''), 'archived', true)))
 where cardinality($1::bigint[]) > 0`
 
-	followSQL = `-- commands.followEdits
+	followEditsSQL = `-- commands.followEdits
 select leat_core.follow_edits($1, $2, nullif($3::text::jsonb, 'null'))`
 )
 
@@ -326,7 +326,7 @@ func (p *erasurePage) edit(ctx context.Context) error {
 	err := p.run(ctx,
 		stmt.OneRow(eraseSQL, []any{origins, actor, reason, jsonOf(p.plan.Edits)}, &p.erased),
 		stmt.NoRow(eraseDroppedSQL, dropped, actor, reason),
-		stmt.NoRow(followSQL, ids, p.subject.Failures(), jsonOf(p.plan.Renames)))
+		stmt.NoRow(followEditsSQL, ids, p.subject.Failures(), jsonOf(p.plan.Renames)))
 	if err != nil {
 		return err
 	}

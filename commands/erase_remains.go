@@ -36,7 +36,7 @@ func union[T cmp.Ordered](a, b []T) []T {
 }
 
 const (
-	sampledSQL = `-- commands.sampled
+	sampledTablesSQL = `-- commands.sampledTables
 select s.name, coalesce(s.low, 0), coalesce(s.high, 9223372036854775807) from leat_core.sampled_tables() s order by s.name`
 
 	resampleSQL = `-- commands.resample
@@ -46,7 +46,7 @@ select leat_core.resample($1)`
 // resample refreshes the planner statistics of the read models and of the edited log partitions, because their sampled
 // column values may include erased data.
 func (j *eraseJob) resample(ctx context.Context) error {
-	rows, _ := j.env.Pool.Query(ctx, sampledSQL)
+	rows, _ := j.env.Pool.Query(ctx, sampledTablesSQL)
 	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct {
 		Name string
 		logWindow
@@ -67,11 +67,11 @@ func (j *eraseJob) resample(ctx context.Context) error {
 	return nil
 }
 
-// remainsSQL lists the places that may still hold erased data: messages of the channels $1 (null: any channel), or the
+// remainingDataSQL lists the places that may still hold erased data: messages of the channels $1 (null: any channel), or the
 // routing key $2. Deleted mirrors count too, because their copies stay at the target. $3 is true if the erasure cannot
 // tell whether failure records of messages dropped by retention match its selection; any such records are then reported
 // too.
-const remainsSQL = `-- commands.remains
+const remainingDataSQL = `-- commands.remainingData
 select 'declaration', d.name, format('%s has the routing key, and declarations are not erased.', d.what)
 from (
     select c.name, format('The name or the policy of channel %s', to_json(c.name)) from leat.channels c where $2 in (c.name, c.dead_letter_key)
@@ -140,7 +140,7 @@ func (j *eraseJob) otherPlaces(ctx context.Context) ([]Remnant, error) {
 	unnamed := j.IDs == nil && (j.selection.Headers != nil || *j.RoutingKey == "")
 	// If no messages were found, j.channels is nil and all channels are checked: an earlier attempt may have erased
 	// them in any channel.
-	rows, _ := j.env.Pool.Query(ctx, remainsSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, unnamed)
+	rows, _ := j.env.Pool.Query(ctx, remainingDataSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, unnamed)
 	places, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Remnant])
 	if err != nil {
 		return nil, eventstore.FromPg(err)

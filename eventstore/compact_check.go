@@ -44,9 +44,9 @@ func (c *compaction) needChecks(ctx context.Context) error {
 	return nil
 }
 
-// wantKeptSQL asks the archiver for a check. Results add up until the next compaction commits, so that retention catches
+// requestKeptCheckSQL asks the archiver for a check. Results add up until the next compaction commits, so that retention catches
 // up even if more messages are settled during each check.
-const wantKeptSQL = `-- eventstore.wantKept
+const requestKeptCheckSQL = `-- eventstore.requestKeptCheck
 update leat.archiver a
 set wanted_kept = (select range_agg(r) from unnest($1::text[]) t, unnest(t::int8multirange) r),
     checked_kept = case when a.kept_by = b.event then a.checked_kept else '{}' end,
@@ -55,7 +55,7 @@ from leat.log_begin b`
 
 // wantChecks asks for the checks that a compaction lacks, and returns errUnchecked.
 func (r *Retention) wantChecks(ctx context.Context, c *compaction) error {
-	if _, err := r.Store.pool.Exec(ctx, wantKeptSQL, c.unchecked); err != nil {
+	if _, err := r.Store.pool.Exec(ctx, requestKeptCheckSQL, c.unchecked); err != nil {
 		return fmt.Errorf("ask for a check of the archive: %w", FromPg(err))
 	}
 	return errUnchecked

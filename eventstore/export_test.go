@@ -15,7 +15,7 @@ func Statements() []string {
 		segmentsSQL, segmentsOfSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedSQL, recordRewritesSQL,
 		expiredSegmentsSQL, pruneSegmentSQL, rootsSQL, unsignedSQL, beginOriginSQL, saveCheckpointSQL, lastCheckpointSQL, declarationsSQL,
 		spansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeFromSQL,
-		droppedSQL, anySealSQL, acceptKeptSQL, lockCompactionSQL, sameLogSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, dueSQL, firstPositionSQL, pruneHistorySQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, takeSnapshotSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealAtSQL, erasuresSQL, findArchiveSQL, noteArchiveSQL, takeOverArchiveSQL, wantCheckSQL, uncheckedSQL, wantKeptSQL, checkDiskSQL, tellSQL, enterSQL, leaveSQL, localSQL, markSQL, replayedSQL,
+		droppedSQL, anySealSQL, acceptKeptSQL, lockCompactionSQL, sameLogSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, retentionDueSQL, firstPositionSQL, pruneHistorySQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, takeSnapshotSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealAtSQL, erasuresSQL, findArchiveSQL, noteArchiveSQL, takeOverArchiveSQL, wantCheckSQL, uncheckedSQL, requestKeptCheckSQL, checkDiskSQL, notifyBrokersSQL, registerBrokerSQL, leaveSQL, localSQL, markSQL, replayedSQL,
 	}
 }
 

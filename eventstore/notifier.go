@@ -252,7 +252,7 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 			entered, looks, alive = true, crowded, now
 		}
 		if len(channels) > 0 {
-			if err := exec(ctx, conn, tellSQL, joinChannels(channels)); err != nil {
+			if err := exec(ctx, conn, notifyBrokersSQL, joinChannels(channels)); err != nil {
 				return err
 			}
 			told = now
@@ -332,7 +332,7 @@ func (n *Notifier) listen(ctx context.Context, conn *pgx.Conn, alive, tell time.
 // sqlCallers is the NOTIFY channel of leat_core.wake.
 const sqlCallers = "leat"
 
-const tellSQL = `-- eventstore.tell
+const notifyBrokersSQL = `-- eventstore.notifyBrokers
 select pg_notify('leat_brokers', $1)`
 
 func joinChannels(channels []ChannelID) string {
@@ -346,9 +346,9 @@ func joinChannels(channels []ChannelID) string {
 	return strings.Join(texts, ",")
 }
 
-// enterSQL upserts the broker's heartbeat row, which may disappear at any time because leat.brokers is unlogged. It
+// registerBrokerSQL upserts the broker's heartbeat row, which may disappear at any time because leat.brokers is unlogged. It
 // also removes the rows of dead brokers.
-const enterSQL = `-- eventstore.enter
+const registerBrokerSQL = `-- eventstore.registerBroker
 with gone as (
     delete from leat.brokers b
     using (
@@ -380,7 +380,7 @@ func (n *Notifier) renewHeartbeat(ctx context.Context, conn *pgx.Conn, looks boo
 	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	var others int
-	if err := conn.QueryRow(bounded, enterSQL, n.config.Broker, looks, BrokerLife).Scan(&others); err != nil {
+	if err := conn.QueryRow(bounded, registerBrokerSQL, n.config.Broker, looks, BrokerLife).Scan(&others); err != nil {
 		return fmt.Errorf("renew the broker's row in leat.brokers: %w", err)
 	}
 	n.mu.Lock()

@@ -225,9 +225,9 @@ func (s *Store) pruneHistory(ctx context.Context) error {
 	return nil
 }
 
-// dueSQL checks whether retention has work to do. Only two partitions matter: the oldest complete one, which expires
+// retentionDueSQL checks whether retention has work to do. Only two partitions matter: the oldest complete one, which expires
 // next, and the oldest compacted one (reduced to the events still needed), which is freed next.
-const dueSQL = `-- eventstore.due
+const retentionDueSQL = `-- eventstore.retentionDue
 with firsts as materialized (
     select distinct on (2) p as part, p.high <= coalesce((select b.first_position from leat.log_begin b), 1) as compacted
     from leat.partitions p
@@ -243,7 +243,7 @@ select exists (
 func (r *Retention) compactOnce(ctx context.Context, check bool) (Position, error) {
 	var expired bool
 	next := &logStateOptions{digests: 2 * compactionPartitions}
-	if err := r.Store.pool.QueryRow(ctx, dueSQL, r.Age).Scan(&expired, &next.oldestPinned); err != nil || (!expired && next.oldestPinned) {
+	if err := r.Store.pool.QueryRow(ctx, retentionDueSQL, r.Age).Scan(&expired, &next.oldestPinned); err != nil || (!expired && next.oldestPinned) {
 		return 0, FromPg(err)
 	}
 	state, err := r.Store.logState(ctx, r, next, false)

@@ -28,8 +28,8 @@ const (
 	lockSizesSQL = `-- projections.lockSizes
 select pg_try_advisory_xact_lock(leat_core.lock_class('sizes'), 1), leat_core.settled_position(), s.last_value
 from leat.position_seq s`
-	// mendSizesSQL recounts all queues if it is given no position.
-	mendSizesSQL = `-- projections.mendSizes
+	// recountSizesSQL recounts all queues if it is given no position.
+	recountSizesSQL = `-- projections.recountSizes
 with limited as materialized (
     select array(select c.id from leat.channels c where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null) as ids
 )
@@ -68,7 +68,7 @@ func (v *Views) MendSizes(ctx context.Context) error {
 		if err := tx.QueryRow(ctx, lockSizesSQL).Scan(&alone, &settled, &drawn); err != nil || !alone {
 			return err
 		}
-		if _, err := tx.Exec(ctx, mendSizesSQL, after); err != nil {
+		if _, err := tx.Exec(ctx, recountSizesSQL, after); err != nil {
 			return err
 		}
 		rows, _ := tx.Query(ctx, holdSizesSQL)

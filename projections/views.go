@@ -150,7 +150,7 @@ select leat_core.rebuild_keys()`
 select leat_core.rebuild_dedup()`
 	checkCheckpointSQL = `-- projections.checkCheckpoint
 select leat_core.drop_wrong_checkpoint()`
-	loseSQL = `-- projections.lose
+	markLostSQL = `-- projections.markLost
 select leat_core.lose_views()`
 	rebuildSQL = `-- projections.rebuild
 select leat_core.rebuild_views()`
@@ -235,7 +235,7 @@ var viewTables = []string{"leat.views_alive", "leat.queue_runs", "leat.lanes", "
 
 func (v *Views) markLost(ctx context.Context, wait time.Duration) error {
 	return eventstore.Exclusive(ctx, v.pool, wait, viewTables, func(tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, loseSQL)
+		_, err := tx.Exec(ctx, markLostSQL)
 		return err
 	})
 }

@@ -127,7 +127,7 @@ func compareHits(a, b hit) int {
 	return int(a.id - b.id)
 }
 
-// searchableMetadata is the Go equivalent of aboutSQL: it builds the searchable metadata of a message.
+// searchableMetadata is the Go equivalent of searchableMetadataSQL: it builds the searchable metadata of a message.
 func searchableMetadata(b *beginning, dedupID *string, headers []byte) []byte {
 	lines := []string{b.ID.String(), b.Channel, b.RoutingKey}
 	if dedupID != nil {

@@ -54,9 +54,9 @@ func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment
 	return m, wrap(err, "find position %d", p)
 }
 
-// lastUntilSQL finds the position of the last event at or before time $2, up to position $1. It returns 0 if there is
+// positionAtTimeSQL finds the position of the last event at or before time $2, up to position $1. It returns 0 if there is
 // none.
-const lastUntilSQL = `-- queries.lastUntil
+const positionAtTimeSQL = `-- queries.positionAtTime
 select coalesce(leat_core.position_until($1, $2), 0)`
 
 // MomentOf returns the moment for a time: the position of the last event at or before it. It rejects times in the
@@ -75,7 +75,7 @@ func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err err
 		end = settled + 1
 	}
 	if err == nil {
-		err = q.pool.QueryRow(ctx, lastUntilSQL, end-1, at).Scan(&m.Position)
+		err = q.pool.QueryRow(ctx, positionAtTimeSQL, end-1, at).Scan(&m.Position)
 	}
 	if err == nil {
 		err = q.checkPositionRetained(ctx, m.Position)
@@ -94,8 +94,8 @@ func (q *Queries) now(ctx context.Context) (settled, drawn eventstore.Position, 
 	return settled, drawn, now, err
 }
 
-// livingSQL is true if channel c is $2 or, if $2 is null, if c existed at position $1.
-const livingSQL = `c.id = any ((select leat_core.channels_at($1, $2))::integer[])`
+// channelExistedSQL is true if channel c is $2 or, if $2 is null, if c existed at position $1.
+const channelExistedSQL = `c.id = any ((select leat_core.channels_at($1, $2))::integer[])`
 
 // reachesSQL reports whether the content of queues at position $1 can be reconstructed. That needs a usable snapshot,
 // or all events since the queues were declared, or a checkpoint that replaces the missing events.
@@ -103,7 +103,7 @@ const reachesSQL = `-- queries.reaches
 with queues as materialized (
     select c.id, c.epoch
     from leat.channels c
-    where ` + livingSQL + `
+    where ` + channelExistedSQL + `
       and c.kind = 'queue'
 )
 select leat_core.replay_base($1, array(select q.id from queues q)) is not null
@@ -150,7 +150,7 @@ with older as materialized (
     select c.id
     from leat.log_begin b
     join leat.channels c on c.epoch < b.first_position
-    where ` + livingSQL + `
+    where ` + channelExistedSQL + `
       and c.kind <> 'stream'
 ), changed as (
     select o.id
@@ -213,7 +213,7 @@ const channelsAsOfSQL = `-- queries.channelsAsOf
 with chosen as materialized (
     select c.id
     from leat.channels c
-    where ` + livingSQL + `
+    where ` + channelExistedSQL + `
       and c.kind <> 'stream'
 ), living as materialized (
     select (jsonb_populate_record(c, coalesce(d.data, '{}'))).*
@@ -300,7 +300,7 @@ with page as materialized (
     from leat_core.fold_circuits($1, array(
         select c.id
         from leat.channels c
-        where ` + livingSQL + `
+        where ` + channelExistedSQL + `
           and c.mode = 'fifo'), leat_core.lists_before($1), $3) r
     where ($4::text is null or r.state = $4)
       and (r.channel_id, r.routing_key) > ($5::bigint, $6::text)

@@ -154,8 +154,8 @@ const channelColumnsSQL = `c.id,
        coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = c.id), c.epoch),
        c.amqp`
 
-// fullSQL is the share of its limit that the queue c uses; null: it has no limit.
-const fullSQL = `(select greatest(sum(z.messages) / nullif(c.limit_messages, 0), sum(z.bytes) / nullif(c.limit_bytes, 0))
+// limitUsageSQL is the share of its limit that the queue c uses; null: it has no limit.
+const limitUsageSQL = `(select greatest(sum(z.messages) / nullif(c.limit_messages, 0), sum(z.bytes) / nullif(c.limit_bytes, 0))
         from leat.queue_sizes z
         where z.channel_id = c.id)`
 
@@ -168,7 +168,7 @@ const channelStatusSQL = channelColumnsSQL + `,
        (select count(*) from leat.circuits k where k.channel_id = c.id and k.state <> 'closed'),
        greatest(clock_timestamp() - e.at, interval '0'),
        greatest(clock_timestamp() - v.at, interval '0'),
-       ` + fullSQL + `,
+       ` + limitUsageSQL + `,
        (select coalesce(sum(u.consumers), 0) from leat.queue_uses u where u.channel_id = c.id),
        coalesce(s.first_offset, 0),
        coalesce(h.next_offset, 0),

@@ -20,7 +20,7 @@ const (
 )
 
 const eventsSQL = `-- queries.Events
-` + chosenSQL + `
+` + selectEventsSQL + `
     select e.*` + inOrderSQL + `
     order by e.position
     limit $9
@@ -28,7 +28,7 @@ const eventsSQL = `-- queries.Events
 order by e.position`
 
 const eventsBackSQL = `-- queries.eventsBack
-` + chosenSQL + `
+` + selectEventsSQL + `
     select e.*` + inOrderSQL + `
     order by e.position desc
     limit $9
@@ -38,11 +38,11 @@ order by e.position desc`
 // batchEventsSQL reads the given channels' batch events (those that list message IDs) through the index events_batches;
 // see batchWindowSQL.
 const batchEventsSQL = `-- queries.batchEvents
-` + chosenSQL + `
+` + selectEventsSQL + `
     select b.*
     from unnest($5::integer[]) c (id)
     cross join lateral (
-        select e.*` + windowBatchesSQL + choiceSQL + `
+        select e.*` + windowBatchesSQL + eventFilterSQL + `
         order by e.channel_id, e.position
         limit $9
     ) b
@@ -52,11 +52,11 @@ const batchEventsSQL = `-- queries.batchEvents
 order by e.position`
 
 const batchEventsBackSQL = `-- queries.batchEventsBack
-` + chosenSQL + `
+` + selectEventsSQL + `
     select b.*
     from unnest($5::integer[]) c (id)
     cross join lateral (
-        select e.*` + windowBatchesSQL + choiceSQL + `
+        select e.*` + windowBatchesSQL + eventFilterSQL + `
         order by e.channel_id desc, e.position desc
         limit $9
     ) b
@@ -65,17 +65,17 @@ const batchEventsBackSQL = `-- queries.batchEventsBack
 ) e` + namedSQL + `
 order by e.position desc`
 
-const chosenSQL = `select ` + beforePayload + `case when $10 then e.payload end` + afterPayload + `
+const selectEventsSQL = `select ` + beforePayload + `case when $10 then e.payload end` + afterPayload + `
 from (`
 
 const inOrderSQL = `
     from leat.events e
-    where e.position between $1 and $2` + choiceSQL + `
+    where e.position between $1 and $2` + eventFilterSQL + `
       and ($5::integer[] is null or e.channel_id = any ($5))
       and ($11::text is null or e.data ->> 'dedupId' = $11)
       and ($12::bigint[] is null or e.position = any ($12))`
 
-const choiceSQL = `
+const eventFilterSQL = `
       and ($3::timestamptz is null or e.at >= $3)
       and ($4::timestamptz is null or e.at < $4)
       and ($6::text[] is null or e.kind = any ($6::text[]::leat.event_kind[]))

@@ -105,7 +105,7 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 	return page, next, wrap(err, "list circuits")
 }
 
-const deadBehindSQL = `-- queries.deadBehind
+const circuitDeadLettersSQL = `-- queries.circuitDeadLetters
 select (
     select coalesce(sum(cardinality(r.ids)), 0)
     from leat.queue_runs r
@@ -124,7 +124,7 @@ func (q *Queries) countDead(ctx context.Context, page []Circuit) error {
 		channels[i], keys[i] = int32(c.ChannelID), c.RoutingKey
 	}
 	err := q.readViews(ctx, func(tx pgx.Tx) error {
-		counts, err := collect(ctx, tx, pgx.RowTo[int64], deadBehindSQL, channels, keys)
+		counts, err := collect(ctx, tx, pgx.RowTo[int64], circuitDeadLettersSQL, channels, keys)
 		for i := range counts {
 			page[i].Dead = &counts[i]
 		}

@@ -28,8 +28,8 @@ func (q *Queries) SetGroupLook(runs int, within time.Duration) {
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		aggregatePlansSQL, genericPlanSQL, customPlanSQL, batchEventsSQL, batchEventsBackSQL, batchWindowSQL, batchWindowBackSQL, endsSQL, restoreAcrossSQL, gapSQL, keptSpaceSQL, logBeginSQL, eventsBackSQL, windowBackSQL, beginningsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, deadBehindSQL, copiesSQL, deadLetterGroupsSQL, groupPlansSQL, deathsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
-		channelAtSQL, channelsAsOfSQL, circuitsAsOfSQL, deletedAtSQL, effectsSQL, channelNamesSQL, wrongConnectionsSQL, wrongLocksSQL, narrowSQL, wrongRightsSQL, wrongSettingsSQL, wrongSlotsSQL, wrongStandbysSQL, wrongTablesSQL, guaranteeSQL, findSQL, findWindowSQL, lastUntilSQL, messagesAsOfSQL, pageEndSQL, knownFromSQL, snapshotBackfillSQL, nowSQL, reachesSQL, settingsSQL, timeoutSQL, trimmedAtSQL,
+		aggregatePlansSQL, genericPlanSQL, customPlanSQL, batchEventsSQL, batchEventsBackSQL, batchWindowSQL, batchWindowBackSQL, endsSQL, restoreAcrossSQL, gapSQL, keptSpaceSQL, logBeginSQL, eventsBackSQL, windowBackSQL, beginningsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, circuitDeadLettersSQL, copiesSQL, deadLetterGroupsSQL, groupPlansSQL, deathsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
+		channelAtSQL, channelsAsOfSQL, circuitsAsOfSQL, deletedAtSQL, effectsSQL, channelNamesSQL, wrongConnectionsSQL, wrongLocksSQL, narrowSQL, wrongRightsSQL, wrongSettingsSQL, wrongSlotsSQL, wrongStandbysSQL, wrongTablesSQL, guaranteeSQL, findSQL, findWindowSQL, positionAtTimeSQL, messagesAsOfSQL, pageEndSQL, knownFromSQL, snapshotBackfillSQL, nowSQL, reachesSQL, settingsSQL, timeoutSQL, trimmedAtSQL,
 		appendedSQL, archiveSQL, logIdentitySQL, showsReplicationSQL,
 		totalsSQL,
 		firstEventSQL, keyBackfillSQL, searchIndexSQL,
@@ -58,7 +58,7 @@ const (
 	BeginningsSQL      = beginningsSQL
 	ContentSQL         = contentSQL
 	CopiesSQL          = copiesSQL
-	DeadBehindSQL      = deadBehindSQL
+	DeadBehindSQL      = circuitDeadLettersSQL
 	DeathsSQL          = deathsSQL
 	FamilyEventsSQL    = familyEventsSQL
 	EventsSQL          = eventsSQL

@@ -115,7 +115,7 @@ cross join lateral (
     limit $6)
     union all
     (select l.position, l.cut
-    from (` + lateSQL + `
+    from (` + lateEventsSQL + `
     ) l
     order by l.position
     limit $6)

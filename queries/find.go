@@ -111,7 +111,7 @@ where w.after < $4`
 const findSQL = `-- queries.find
 select m.position,
        m.id,
-       case when $11::text is not null then ` + aboutSQL + ` end,
+       case when $11::text is not null then ` + searchableMetadataSQL + ` end,
        case when $10::bytea is not null or $11 is not null then m.payload end
 from (
     select e.position, e.position as id, e.channel_id, e.routing_key, e.headers, e.data, e.payload
@@ -137,17 +137,17 @@ where ($6::text is null or coalesce(m.routing_key, '') = $6)
   and ($7::text is null or m.data ->> 'dedupId' = $7)
   and ($8::text[] is null or not exists (
       select from unnest($8::text[], $9::text[]) h (name, value) where coalesce(m.headers ->> h.name, m.headers #>> string_to_array(h.name, '.')) is distinct from h.value))
-  and ($10 is null or position($10 in m.payload) > 0 or ` + escapedSQL + `)
+  and ($10 is null or position($10 in m.payload) > 0 or ` + hasEscapesSQL + `)
   and ($11 is null
       or strpos(case when $12 then lower(encode(m.payload, 'escape') collate "C") else encode(m.payload, 'escape') end, $11) > 0
-      or strpos(lower(` + aboutSQL + `), $11) > 0
-      or ` + escapedSQL + `)
+      or strpos(lower(` + searchableMetadataSQL + `), $11) > 0
+      or ` + hasEscapesSQL + `)
 order by m.position desc,
          m.id desc`
 
 const (
-	escapedSQL = `position('\x5c'::bytea in m.payload) > 0`
-	aboutSQL   = `concat_ws(e'\n', m.id, c.name, m.routing_key, m.data ->> 'dedupId', m.headers)`
+	hasEscapesSQL         = `position('\x5c'::bytea in m.payload) > 0`
+	searchableMetadataSQL = `concat_ws(e'\n', m.id, c.name, m.routing_key, m.data ->> 'dedupId', m.headers)`
 )
 
 const findInSQL = `

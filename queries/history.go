@@ -17,7 +17,7 @@ type Event struct {
 }
 
 // nearDistance divides the search for a message's events. walkSQL scans the channel's events up to this many positions after
-// the message's ID. lateSQL looks up the later ones in an index.
+// the message's ID. lateEventsSQL looks up the later ones in an index.
 const nearDistance = "16384" // distance in log positions from a message's ID; must match the index events_late
 
 // walkSQL is a recursive query that finds the events of message m that closely follow it in the log, using the index
@@ -94,10 +94,10 @@ const namesSQL = `((m.id = any (b.message_ids) or coalesce(b.message_ranges @> m
                         and b.kind <> 'message.erased'
                         and (b.kind <> 'message.routed' or b.data ->> 'cause' <> 'republish'))`
 
-// lateSQL uses the index events_late to find the events of message m that occurred long after its publish. It is
+// lateEventsSQL uses the index events_late to find the events of message m that occurred long after its publish. It is
 // skipped if the scan of nearby events (walkSQL) has already found the message's final event. The condition compares a
 // difference of positions, so that the planner does not choose the primary key instead.
-const lateSQL = `
+const lateEventsSQL = `
     select b.position, false as cut
     from leat_core.closed_late(m.channel, m.id, leat_core.active_from()) b
     where leat_core.active_from() > 1 and m.id < leat_core.active_from()` + isLateSQL + `
@@ -170,7 +170,7 @@ from (
         limit $6)
         union all
         (select l.position, l.cut
-        from (` + lateSQL + `
+        from (` + lateEventsSQL + `
         ) l
         where l.position > $3
         order by l.position

@@ -99,7 +99,7 @@ with runs as (
             union all
             select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + `
         ) r
-        where ` + aroundSQL + `
+        where ` + runSpansCursorSQL + `
     )
     union all
     (
@@ -108,19 +108,19 @@ with runs as (
         cross join lateral (
             select *
             from leat.queue_runs r
-            where r.channel_id = $1 and ` + readyRunsSQL + ` and r.rank = k.rank and ` + aheadSQL + `
+            where r.channel_id = $1 and ` + readyRunsSQL + ` and r.rank = k.rank and ` + runsAfterCursorSQL + `
         ) r
     )
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + dueRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + dueRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + delayedRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + delayedRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + heldRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + heldRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + fifoRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + fifoRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + ` and ` + runsAfterCursorSQL + `)
 )` + messagesOfRunsSQL + pageOfMessagesSQL
 
 // keyMessagesSQL reads a page of a queue's messages for one routing key. An index provides the key's waiting messages
@@ -136,7 +136,7 @@ with runs as (
             union all
             select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + `
         ) r
-        where ` + hasKeySQL + ` and ` + aroundSQL + `
+        where ` + hasKeySQL + ` and ` + runSpansCursorSQL + `
     )
     union all
     (
@@ -145,16 +145,16 @@ with runs as (
         cross join generate_series(0, 1) d (delayed)
         cross join lateral (
             (select * from leat.queue_runs r
-             where r.channel_id = $1 and r.routing_key = $10 and ` + waitingRunsSQL + ` and ` + keyRangeSQL + ` and ` + aheadSQL + `)
+             where r.channel_id = $1 and r.routing_key = $10 and ` + waitingRunsSQL + ` and ` + keyRangeSQL + ` and ` + runsAfterCursorSQL + `)
             union all
             (select * from leat.queue_runs r
-             where r.channel_id = $1 and r.routing_key is null and $10 = any (r.keys) and ` + waitingRunsSQL + ` and ` + keyRangeSQL + ` and ` + aheadSQL + `)
+             where r.channel_id = $1 and r.routing_key is null and $10 = any (r.keys) and ` + waitingRunsSQL + ` and ` + keyRangeSQL + ` and ` + runsAfterCursorSQL + `)
         ) r
     )
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + hasKeySQL + ` and ` + heldRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + hasKeySQL + ` and ` + heldRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and r.routing_key = $10 and ` + deadRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and r.routing_key = $10 and ` + deadRunsSQL + ` and ` + runsAfterCursorSQL + `)
 )` + messagesOfRunsSQL + ` and coalesce(r.routing_key, i.key) = $10` + pageOfMessagesSQL
 
 const (
@@ -189,8 +189,8 @@ const (
 
 // Conditions for queue rows whose message IDs straddle the cursor, and for those that start after it.
 const (
-	aroundSQL = `$2::bigint > 0 and r.first_id <= $2 and r.ids[cardinality(r.ids)] > $2`
-	aheadSQL  = `r.first_id > $2 order by r.first_id limit $3`
+	runSpansCursorSQL  = `$2::bigint > 0 and r.first_id <= $2 and r.ids[cardinality(r.ids)] > $2`
+	runsAfterCursorSQL = `r.first_id > $2 order by r.first_id limit $3`
 )
 
 const messagesOfRunsSQL = `, page as (

@@ -89,7 +89,7 @@ select current_setting('server_version'),
            union all
            select c.name || '/' || p.name from leat.points p join leat.channels c on c.id = p.channel_id where p.paused <> ''
            order by 1),
-       (select count(*) from leat.channels c where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null and ` + fullSQL + ` >= 0.9),
+       (select count(*) from leat.channels c where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null and ` + limitUsageSQL + ` >= 0.9),
        coalesce(leat_core.wal_end() - '0/0'::pg_lsn, 0)::bigint,
        h.restored,
        h.restored_at,

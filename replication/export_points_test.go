@@ -12,7 +12,7 @@ import (
 func pointStatements() []string {
 	return []string{
 		declarePointSQL, findStreamSQL, resetPointSQL, pausePointSQL, deletePointSQL, commitPointsSQL,
-		joinPointSQL, takeCursorsSQL, releaseCursorsSQL, lookAtCursorsSQL, heartbeatSQL, stillIdleSQL,
+		joinPointSQL, takeCursorsSQL, releaseCursorsSQL, readCursorsSQL, heartbeatSQL, stillIdleSQL,
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
-	return append(pointStatements(), alignPointSQL, announceWaitSQL, waitsSQL, publicationStateSQL, makePublicationSQL, holdsUpSQL, awaitsStandbySQL, findStartSQL, publishingSQL, streamStatesSQL, erasedSQL)
+	return append(pointStatements(), alignPointSQL, announceWaitSQL, waitsSQL, publicationStateSQL, makePublicationSQL, blockingTransactionSQL, awaitsStandbySQL, findStartSQL, appendLockHeldSQL, streamStatesSQL, erasedSQL)
 }
 
 // ReadPages reads a stream from the table, and returns the number of pages.

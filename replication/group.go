@@ -149,7 +149,7 @@ func (p *Points) renew(ctx context.Context, members, leaving []*membership, move
 	return nil
 }
 
-const lookAtCursorsSQL = `-- replication.lookAtCursors
+const readCursorsSQL = `-- replication.readCursors
 select a.n::integer,
        c.id is null,
        coalesce(p.generation, 0),
@@ -207,7 +207,7 @@ func (p *Points) refreshMembers(ctx context.Context, members, leaving []*members
 		}
 	}
 	asked := time.Now()
-	rows, err := queryStructs[cursorState](ctx, p.pool, lookAtCursorsSQL, channels, points)
+	rows, err := queryStructs[cursorState](ctx, p.pool, readCursorsSQL, channels, points)
 	if err != nil {
 		for _, m := range members {
 			m.suspendLeases()

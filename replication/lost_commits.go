@@ -33,9 +33,9 @@ func (r *ring) invisibleTooLong(end eventstore.Offset, now time.Time, timeout ti
 	}
 }
 
-// publishingSQL checks whether any transaction holds a stream's append lock. This also detects a commit that is in the
+// appendLockHeldSQL checks whether any transaction holds a stream's append lock. This also detects a commit that is in the
 // WAL but still waits for a synchronous standby, because it keeps its locks until it becomes visible.
-const publishingSQL = `-- replication.publishing
+const appendLockHeldSQL = `-- replication.appendLockHeld
 select exists (
     select
     from pg_locks l
@@ -54,7 +54,7 @@ select exists (
 // lock check.
 func (h *Hub) detectLostCommits(ctx context.Context, r *ring, s streamState) error {
 	var publishing bool
-	if err := h.config.Pool.QueryRow(ctx, publishingSQL, r.channel).Scan(&publishing); err != nil || publishing {
+	if err := h.config.Pool.QueryRow(ctx, appendLockHeldSQL, r.channel).Scan(&publishing); err != nil || publishing {
 		return err
 	}
 	again, err := streamByID(ctx, h.config.Pool, s.name, r.channel, deliveredRow{})

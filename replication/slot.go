@@ -71,7 +71,7 @@ func (s *session) watchSlot(ctx context.Context, giveUp context.CancelCauseFunc)
 	}
 }
 
-const holdsUpSQL = `-- replication.holdsUp
+const blockingTransactionSQL = `-- replication.blockingTransaction
 select b.pid,
        coalesce(a.usename, ''),
        coalesce(a.application_name, ''),
@@ -87,7 +87,7 @@ limit 1`
 func (s *session) blockingTransaction(ctx context.Context) (string, error) {
 	looking, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	rows, err := s.tail.cfg.Pool.Query(looking, holdsUpSQL, int64(s.conn.PID()))
+	rows, err := s.tail.cfg.Pool.Query(looking, blockingTransactionSQL, int64(s.conn.PID()))
 	if err != nil {
 		return "", err
 	}

@@ -271,7 +271,7 @@ func (d *doctor) checkFlows(ctx context.Context) {
 	}
 }
 
-const refusedSQL = `-- server.refused
+const refusedFeaturesSQL = `-- server.refusedFeatures
 select string_agg(f.feature, ' and ' order by f.feature) || ', so ' || f.loss
 from (values
     ('pg_control_system', 'a dump that is restored on another server may pass for its original'),
@@ -289,7 +289,7 @@ order by 1`
 // checkHosting says what is lost because the server refuses a function or a view. That is no fault, since the user of a hosted
 // service cannot change it.
 func (d *doctor) checkHosting(ctx context.Context) {
-	rows, _ := d.pool.Query(ctx, refusedSQL) // CollectRows returns the error
+	rows, _ := d.pool.Query(ctx, refusedFeaturesSQL) // CollectRows returns the error
 	switch losses, err := pgx.CollectRows(rows, pgx.RowTo[string]); {
 	case err != nil:
 		d.fail("hosting", "", "%v", err)

@@ -164,8 +164,8 @@ select a.location,
        clock_timestamp()
 from leat.archiver a left join leat.home h on true`
 
-// ownSQL records for the status whether a copy of the database is refused its archive.
-const ownSQL = `-- archive.own
+// recordOwnershipSQL records for the status whether a copy of the database is refused its archive.
+const recordOwnershipSQL = `-- archive.recordOwnership
 update leat.archiver set needs_takeover = $2, owned_since = case when $2 then owned_since else greatest(owned_since, $3) end
 where location = $1 and owned_since < $3`
 
@@ -208,7 +208,7 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 		}
 		f.previousLocation = ""
 	}
-	_, failure := f.pool.Exec(ctx, ownSQL, dir.String(), waits, copied)
+	_, failure := f.pool.Exec(ctx, recordOwnershipSQL, dir.String(), waits, copied)
 	return errors.Join(err, eventstore.FromPg(failure))
 }
 

@@ -23,9 +23,9 @@ type Scan struct {
 	began     time.Time // start of the last scan
 }
 
-// stillSQL checks whether the log is unchanged since the last scan. An append whose transaction is still open counts as
+// logUnchangedSQL checks whether the log is unchanged since the last scan. An append whose transaction is still open counts as
 // a change, so scans continue until it ends.
-const stillSQL = `-- eventstore.still
+const logUnchangedSQL = `-- eventstore.logUnchanged
 select s.last_value = $1, case when s.last_value = $1 then $1 else leat_core.settled_position() end
 from leat.position_seq s`
 
@@ -37,7 +37,7 @@ func (s *Scan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
 		still   bool
 		settled int64
 	)
-	if items <= cheapScanLimit || pool.QueryRow(ctx, stillSQL, s.scannedTo).Scan(&still, &settled) != nil {
+	if items <= cheapScanLimit || pool.QueryRow(ctx, logUnchangedSQL, s.scannedTo).Scan(&still, &settled) != nil {
 		s.Reset()
 		return true
 	}

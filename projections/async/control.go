@@ -74,7 +74,7 @@ func (s *Service) Skip(ctx context.Context, name, actor string) (bool, error) {
 	return s.change(ctx, "skip", name, resumeSQL, true, actor)
 }
 
-const wholeFromSQL = `-- async.wholeFrom
+const completeFromSQL = `-- async.completeFrom
 select greatest((select b.first_position from leat.log_begin b), (select max(g.high) + 1 from leat.log_gaps g))`
 
 // rebuildSQL retires any rebuild started by an older version of the projection, and starts a new generation. The insert
@@ -111,7 +111,7 @@ func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (
 		return false, notFound(name)
 	}
 	var begins *eventstore.Position
-	if err := s.cfg.Pool.QueryRow(ctx, wholeFromSQL).Scan(&begins); err != nil {
+	if err := s.cfg.Pool.QueryRow(ctx, completeFromSQL).Scan(&begins); err != nil {
 		return false, fmt.Errorf("rebuild projection %s: %w", name, eventstore.FromPg(err))
 	}
 	if begins != nil && !force {

@@ -15,13 +15,13 @@ import (
 const holdFailuresSQL = `-- async.holdFailures
 select p.generation, p.position from leat.projections p where p.name = 'failures' order by p.generation for update`
 
-// countedSQL returns the contribution of the events $4 to the rows of leat.failing_keys.
-const countedSQL = `-- async.counted
+// contributionSQL returns the contribution of the events $4 to the rows of leat.failing_keys.
+const contributionSQL = `-- async.contribution
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
 from (` + failingKeysHead + ` and e.position = any ($4)` + failingKeysTail + `) c (` + failingColumns + `)`
 
-// othersSQL recomputes the given rows of leat.failing_keys from the log, leaving out the events at the positions in $4.
-const othersSQL = `-- async.others
+// otherContributionsSQL recomputes the given rows of leat.failing_keys from the log, leaving out the events at the positions in $4.
+const otherContributionsSQL = `-- async.otherContributions
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
 from (` + failingKeysOfLog + ` and e.channel_id = any ($5) and e.position <> all ($4)` + failingKeysTail + `
 ) c (` + failingColumns + `)
@@ -121,7 +121,7 @@ func (r *recount) count(ctx context.Context) (map[failingRow]failureContribution
 	if len(r.Events) == 0 {
 		return all, nil
 	}
-	rows, _ := r.tx.Query(ctx, countedSQL, r.generation, 0, r.position, r.Events)
+	rows, _ := r.tx.Query(ctx, contributionSQL, r.generation, 0, r.position, r.Events)
 	list, err := pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	for _, c := range list {
 		all[c.failingRow] = c
@@ -154,7 +154,7 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	events := append([]eventstore.Position{}, r.Events...) // an empty array, never null
-	rows, _ = r.tx.Query(ctx, othersSQL, append([]any{r.generation, 0, r.position, events}, columnsOf(shared)...)...)
+	rows, _ = r.tx.Query(ctx, otherContributionsSQL, append([]any{r.generation, 0, r.position, events}, columnsOf(shared)...)...)
 	r.otherContributions, err = pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	return err
 }

@@ -32,12 +32,12 @@ var Verifiers = verifiers
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		nextSQL, moveSQL, failSQL, retireSQL, replaceSQL, declareSQL, retiredSQL, forgetSQL, lockSQL, stopSQL, resumeSQL, wholeFromSQL, rebuildSQL,
+		nextSQL, moveSQL, failSQL, retireSQL, replaceSQL, declareSQL, retiredSQL, forgetSQL, lockSQL, stopSQL, resumeSQL, completeFromSQL, rebuildSQL,
 		comparableSQL, verifyStatisticsSQL, verifyConsumersSQL, verifyFailuresSQL,
-		publishedSQL, happenedSQL, loadMinutesSQL, loadPendingSQL, loadSpanSQL, saveMinutesSQL, savePendingSQL, emptyPendingSQL,
+		publishedSQL, batchEventsSQL, loadMinutesSQL, loadPendingSQL, loadSpanSQL, saveMinutesSQL, savePendingSQL, emptyPendingSQL,
 		deleteChannelSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, consumersSQL, dropConsumersSQL, failuresSQL, dropFailuresSQL,
 		saveTotalsSQL, dropTotalsSQL,
 		causesSQL, dropCausesSQL, dropFlowsSQL, verifyCausesSQL,
-		holdFailuresSQL, countedSQL, forgetFailuresSQL, othersSQL, affectedSQL, addFailuresSQL,
+		holdFailuresSQL, contributionSQL, forgetFailuresSQL, otherContributionsSQL, affectedSQL, addFailuresSQL,
 	}
 }

@@ -56,7 +56,7 @@ type batchEvent struct {
 	Highs    []int64
 }
 
-const happenedSQL = `-- async.happened
+const batchEventsSQL = `-- async.batchEvents
 select e.position,
        e.at,
        greatest(e.at, e.due_at),
@@ -100,7 +100,7 @@ func (r Range) read(ctx context.Context, tx pgx.Tx) (*events, error) {
 	if e.publishes, err = collectRange[published](ctx, tx, publishedSQL, r); err != nil {
 		return nil, err
 	}
-	if e.otherEvents, err = collectRange[batchEvent](ctx, tx, happenedSQL, r); err != nil {
+	if e.otherEvents, err = collectRange[batchEvent](ctx, tx, batchEventsSQL, r); err != nil {
 		return nil, err
 	}
 	*r.events = e

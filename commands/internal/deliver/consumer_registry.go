@@ -113,7 +113,7 @@ func queueInUse(c *Consumer) *eventstore.Error {
 // Consumer registrations on a queue are serialized with each other and with its deletion. They commit durably, because
 // a queue that lost the record of its consumer could be deleted as unused.
 const (
-	briefLocksSQL = `-- commands.briefLocks
+	shortLockTimeoutSQL = `-- commands.shortLockTimeout
 select set_config('lock_timeout', $1, true)`
 	lockQueueSQL = `-- commands.lockQueue
 select c.id
@@ -132,10 +132,10 @@ where c.id = $1 and c.deleted_at is null
 on conflict (channel_id, broker) do update
 set (consumers, exclusive, single_since, used_until, connected) =
     row(excluded.consumers, excluded.exclusive, excluded.single_since, excluded.used_until, excluded.connected)
-returning u.used_until, ` + firstSQL
+returning u.used_until, ` + isFirstSingleActiveSQL
 
-	// firstSQL tests whether the leat.queue_uses row u belongs to the broker with the earliest single active consumer.
-	firstSQL = `(u.single_since is null or not exists (
+	// isFirstSingleActiveSQL tests whether the leat.queue_uses row u belongs to the broker with the earliest single active consumer.
+	isFirstSingleActiveSQL = `(u.single_since is null or not exists (
     select from leat.queue_uses o
     where o.channel_id = u.channel_id and o.broker <> u.broker and o.single_since < u.single_since))`
 )
@@ -175,7 +175,7 @@ func (dl *Deliverer) saveQueueUse(ctx context.Context, q *queueUse) error {
 	if len(consumers) == 0 {
 		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(leaveQueueSQL, q.id, broker))
 	} else {
-		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(briefLocksSQL, "2s"),
+		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(shortLockTimeoutSQL, "2s"),
 			stmt.OneRow(lockQueueSQL, []any{q.id}).Then(func() error { alive = true; return nil }),
 			stmt.OneRow(noteConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connectionsJSON(consumers)}, &now, &first))
 	}
@@ -256,7 +256,7 @@ const (
 
 	// Prunes old rows of leat.queue_uses. All that must be kept is a queue's most recent use, and whether it ever had a
 	// consumer.
-	tidyUsesSQL = `-- commands.tidyUses
+	pruneUsesSQL = `-- commands.pruneUses
 delete from leat.queue_uses u
 using leat.channels c
 where c.id = u.channel_id and u.consumers = 0
@@ -265,7 +265,7 @@ where c.id = u.channel_id and u.consumers = 0
     where o.channel_id = u.channel_id and (o.used_until, o.ctid) > (u.used_until, u.ctid) and (o.broker is not null or u.broker is null)))`
 
 	ownUsesSQL = `-- commands.ownUses
-select u.channel_id, u.consumers, u.single_since, ` + firstSQL + `,
+select u.channel_id, u.consumers, u.single_since, ` + isFirstSingleActiveSQL + `,
     coalesce((select c.processing_timeout from leat.channels c where c.id = u.channel_id), '0'),
     coalesce((select c.lease from leat.channels c where c.id = u.channel_id), '0'),
     exists (select from leat.consumer_orders o where o.broker = u.broker and o.connections is null and o.expires_at > clock_timestamp())
@@ -304,7 +304,7 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 		same   bool
 	)
 	tidyAnd := func(read stmt.Statement) error {
-		return stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(endDeadUsesSQL, broker, eventstore.BrokerLife), stmt.NoRow(tidyUsesSQL), read)
+		return stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(endDeadUsesSQL, broker, eventstore.BrokerLife), stmt.NoRow(pruneUsesSQL), read)
 	}
 	if queues, consumers, steady := dl.registry.counts(); !steady {
 		dl.useScan.Reset()

@@ -20,11 +20,11 @@ const fallbackBudgetPerQueue = 200 * time.Microsecond
 // The check costs a few index lookups per queue, whatever the table statistics say. Without the LIMIT clauses, the
 // planner might read all messages of all queues.
 const (
-	lookPlanSQL = `-- commands.lookPlan
+	findReadyPlanSQL = `-- commands.findReadyPlan
 select set_config('enable_seqscan', 'off', true),
        set_config('enable_bitmapscan', 'off', true),
        set_config('jit', 'off', true)`
-	lookSQL = `-- commands.look
+	findReadySQL = `-- commands.findReady
 select array(
     select q.id
     from unnest($1::integer[]) q (id)
@@ -124,7 +124,7 @@ const (
 	eventsPerQueue     = 10
 )
 
-const changedSQL = `-- commands.changed
+const changedQueuesSQL = `-- commands.changedQueues
 select coalesce(array_agg(distinct e.channel_id) filter (where e.channel_id is not null), '{}'), count(*) < $2
 from (select e.channel_id from leat_core.active_events() e where e.position > $1 order by e.position limit $2) e`
 
@@ -135,8 +135,8 @@ func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues 
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	var settled eventstore.Position
-	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(lookPlanSQL), stmt.OneRow(settledSQL, nil, &settled),
-		stmt.OneRow(changedSQL, []any{int64(*seen), int64(most)}, &queues, &known))
+	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(findReadyPlanSQL), stmt.OneRow(settledSQL, nil, &settled),
+		stmt.OneRow(changedQueuesSQL, []any{int64(*seen), int64(most)}, &queues, &known))
 	if err != nil {
 		return nil, false
 	}
@@ -177,7 +177,7 @@ func (dl *Deliverer) findReady(queues []eventstore.ChannelID) (found []eventstor
 	for i, id := range queues {
 		ids[i] = int32(id)
 	}
-	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(lookPlanSQL), stmt.OneRow(lookSQL, []any{ids}, &found))
+	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(findReadyPlanSQL), stmt.OneRow(findReadySQL, []any{ids}, &found))
 	if err != nil || time.Since(start) > fallbackBudget+time.Duration(len(queues))*fallbackBudgetPerQueue {
 		return queues
 	}

@@ -155,7 +155,7 @@ select o.request, o.channel_id, o.consumer, o.address, o.disconnect, o.actor
 from leat.consumer_orders o
 where o.broker = $1 and o.connections is null and o.expires_at > clock_timestamp()`
 
-	responseOrderSQL = `-- commands.responseOrder
+	respondToOrderSQL = `-- commands.respondToOrder
 update leat.consumer_orders o
 set connections = $3, released = $4
 where o.broker = $1 and o.request = $2`
@@ -196,7 +196,7 @@ func (dl *Deliverer) processOrders(ctx context.Context) error {
 		consumers := dl.registry.matching(o.appliesTo)
 		released, err := dl.releaseConsumers(ctx, consumers, &o)
 		if err == nil {
-			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(responseOrderSQL, broker, o.Request, len(consumers), released))
+			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(respondToOrderSQL, broker, o.Request, len(consumers), released))
 		}
 		if err != nil {
 			return err

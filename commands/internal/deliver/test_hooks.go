@@ -12,7 +12,7 @@ type Probe Deliverer
 // Statements whose plans are tested.
 const (
 	ClaimSQL = claimSQL
-	LookSQL  = lookSQL
+	LookSQL  = findReadySQL
 )
 
 // Polls returns three counts: all pending polls, those with no delivery query in progress (atRest), and those at rest

@@ -125,10 +125,10 @@ func (r *Restore) truncateLog(ctx context.Context, tx pgx.Tx) error {
 	return r.dropSegments(ctx, tx, last+1)
 }
 
-// anchorSQL records where the restored log begins if archiving started after retention had dropped events: at position
+// recordLogBeginSQL records where the restored log begins if archiving started after retention had dropped events: at position
 // $1, where the original log began at that time. If retention preserved some older events, the archive must include
 // them; $2 says whether it does.
-const anchorSQL = `-- archive.anchor
+const recordLogBeginSQL = `-- archive.recordLogBegin
 insert into leat.log_begin (first_position, event)
 select $1::bigint, e.position
 from leat.events e
@@ -185,7 +185,7 @@ func (r *Restore) recordBaseState(ctx context.Context, tx pgx.Tx) error {
 	}
 	first := r.manifest.Files[0]
 	var dropped eventstore.Position
-	switch err := tx.QueryRow(ctx, anchorSQL, from, first.Kept(), first.Seal).Scan(&dropped); {
+	switch err := tx.QueryRow(ctx, recordLogBeginSQL, from, first.Kept(), first.Seal).Scan(&dropped); {
 	case errors.Is(err, pgx.ErrNoRows):
 		return errors.New("the archive lacks its first files, or the log.dropped event that describes the state before them")
 	case err != nil:

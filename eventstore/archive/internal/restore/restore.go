@@ -219,9 +219,9 @@ select max(e.at) from (select e.at from leat.events e where e.position <= $1 ord
 const beginEpochSQL = `-- archive.beginEpoch
 select (leat_core.begin_epoch($1, jsonb_strip_nulls(jsonb_build_object('archive', $2::text, 'missing', $3::jsonb))) ->> 'epoch')::bigint`
 
-// missingSQL lists what the restore could not bring back, such as passwords. Each row is a note for the operator, with
+// notRestoredSQL lists what the restore could not bring back, such as passwords. Each row is a note for the operator, with
 // the names that it concerns.
-const missingSQL = `-- archive.missing
+const notRestoredSQL = `-- archive.notRestored
 with declared as (
     select distinct on (1) e.data ->> 'schedule' as name, e.kind
     from leat.events e
@@ -273,7 +273,7 @@ func (r *Restore) finish(ctx context.Context, tx pgx.Tx) error {
 	batch.Queue(`select leat_core.notice_restore(true)`) // records the identity of this database
 	batch.Queue(beginEpochSQL, r.result.At, r.manifest.Digest(), missing).QueryRow(func(row pgx.Row) error { return row.Scan(&r.result.Epoch) })
 	batch.Queue(finishErasuresSQL)
-	batch.Queue(missingSQL).Query(func(rows pgx.Rows) (err error) {
+	batch.Queue(notRestoredSQL).Query(func(rows pgx.Rows) (err error) {
 		r.result.Notes, err = pgx.AppendRows(r.result.Notes, rows, pgx.RowTo[string])
 		return err
 	})
