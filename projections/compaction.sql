@@ -56,15 +56,20 @@ language sql stable set search_path = '' set enable_nestloop = off as $$
     ), relatives as materialized (
         select c.id, c.parent from copies c where c.parent <> c.origin and c.origin in (select h.origin from held h)
     ), ancestors (id, steps) as ( -- the same depth limit as a lineage trace
-        select r.parent, 1 from relatives r where r.id in (select h.id from held h)
-        union
-        select r.parent, a.steps + 1 from ancestors a join relatives r on r.id = a.id where a.steps < 1000
+        select distinct r.parent, 1 from relatives r where r.id in (select h.id from held h)
+        union all
+        select distinct r.parent, a.steps + 1 from ancestors a join relatives r on r.id = a.id where a.steps < 1000
     )
-    select h.id from held h where h.id <= to_position
-    union
-    select h.origin from held h where h.origin <> h.id and h.origin <= to_position
-    union
-    select a.id from ancestors a where a.id <= to_position
+    -- UNION would allocate its hash table for the planner's estimate, which is millions of rows even in a small log.
+    select distinct n.id
+    from (
+        select h.id from held h
+        union all
+        select h.origin from held h where h.origin <> h.id
+        union all
+        select a.id from ancestors a
+    ) n
+    where n.id <= to_position
 $$;
 
 -- Plans, in one snapshot, which events up to a position survive compaction. Returns the partitions to replace, each
@@ -111,17 +116,19 @@ begin
         union all
         select e.position, e.kind, generate_series(lower(e.ids), upper(e.ids) - 1)
         from (select e.position, e.kind, unnest(e.message_ranges) as ids from expired e where e.message_ids is not null) e
-    ), wanted (position) as materialized (
+    ), candidates (position) as (
         select n.id from needed n
-        union
+        union all
         select m.position from named m join needed n on n.id = m.id where m.kind::text like 'message.%'
-        union -- keep erasure events: verifying an erased message needs them, in any partition
+        union all -- keep erasure events: verifying an erased message needs them, in any partition
         select c.erasure from compacted c where c.erasure is not null
-        union
+        union all
         select e.position
         from leat_core.rare_log('{stream.indexed}', 0, to_position) e
         join leat_core.kept_offsets() s on s.channel_id = e.channel_id
         where (e.data ->> 'offset')::bigint + jsonb_array_length(e.data -> 'keyVersions') > s.first_offset
+    ), wanted as materialized ( -- no UNION, as in leat_core.needed_messages
+        select distinct c.position from candidates c
     ), judged as materialized (
         select e.low, e.position, w.position is not null as kept, 150 + coalesce(e.bytes, 0) as bytes
         from expired e
