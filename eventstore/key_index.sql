@@ -85,18 +85,28 @@ language sql stable as $$
     select unnest(leat_core.entries_in(lower(p), upper(p))) from unnest(leat_core.parts(low - 1, high - 1)) p
 $$;
 
--- Replaces the spans (indexed log ranges) that begin in [low, high) with a single span that holds these entries. Each
+-- Merges the spans (indexed log ranges) that begin in [low, high) and the given entries into a single span. Each
 -- row of entries stays below the size at which PostgreSQL would compress it.
+--
+-- The sorted array must not pass through a variable: a custom plan would copy it several times, and a generic plan once
+-- for each slice.
 create function leat_core.write_key_span(low bigint, high bigint, pruned_at bigint, entries bigint[]) returns void
-language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set work_mem = '32MB' as $$
+language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set work_mem = '32MB'
+set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_variable
 begin
-    entries := array(select distinct e from (select unnest(entries) order by 1) u (e) order by 1);
-    delete from leat.key_pages p where p.span >= low and p.span < high;
     delete from leat.key_spans s where s.low >= low and s.low < high;
-    insert into leat.key_spans (low, high, pruned_at, size) values (low, high, pruned_at, cardinality(entries));
-    insert into leat.key_pages (span, last, entries)
-    select low, entries[least(i + 239, cardinality(entries))], entries[i:i + 239] from generate_series(1, cardinality(entries), 240) i;
+    with merged as (
+        delete from leat.key_pages p where p.span >= low and p.span < high returning p.entries
+    ), written as (
+        insert into leat.key_pages as p (span, last, entries)
+        select low, s.sorted[least(i + 239, cardinality(s.sorted))], s.sorted[i:i + 239]
+        from (
+            select array_agg(distinct u.entry order by u.entry) from (select unnest(m.entries) from (table merged union all select entries) m) u (entry)
+        ) s (sorted), generate_series(1, cardinality(s.sorted), 240) i
+        returning cardinality(p.entries) as size
+    )
+    insert into leat.key_spans (low, high, pruned_at, size) select low, high, pruned_at, coalesce(sum(w.size), 0) from written w;
 end
 $$;
 
@@ -162,8 +172,7 @@ begin
             merged := begins;
         end if;
     end loop;
-    perform leat_core.write_key_span(merged, high, pruned_at,
-        entries || array(select unnest(p.entries) from leat.key_pages p where p.span >= merged and p.span < low));
+    perform leat_core.write_key_span(merged, high, pruned_at, entries);
 end
 $$;
 
@@ -192,6 +201,7 @@ begin
     elsif cardinality(remain) = due.size then
         update leat.key_spans s set pruned_at = begins.event where s.low = due.low;
     else
+        delete from leat.key_pages p where p.span = due.low;
         perform leat_core.write_key_span(due.low, due.high, begins.event, remain);
     end if;
     return true;
