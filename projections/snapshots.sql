@@ -91,36 +91,68 @@ end
 $$;
 
 -- Summarizes a span (log range between two snapshots) by channel: the earliest time of its events, and a low estimate
--- of their size. If they are all publishes without a delay, published lists their positions.
-create function leat_core.survey_span(after bigint, upto bigint) returns table (channel_id integer, earliest timestamptz, bytes bigint, published bigint[])
+-- of their size. published has the positions of its publishes, or is null if they may lie in several partitions.
+-- only_grew means that all its events are such publishes, without a delay.
+create function leat_core.survey_span(after bigint, upto bigint)
+returns table (channel_id integer, earliest timestamptz, bytes bigint, published bigint[], only_grew boolean)
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off as $$
-    select min(s.channel_id), min(s.earliest), sum(s.bytes)::bigint, case when count(*) = 1 then min(s.published) end
+    select min(s.channel_id), min(s.earliest), sum(s.bytes)::bigint, case when count(*) = 1 then min(s.published) end, count(*) = 1 and bool_and(s.only_grew)
     from leat_core.walk($q$
         select e.channel_id, min(e.at), sum(100 + coalesce(pg_column_size(e.payload), pg_column_size(e.message_ids), 0)),
-            case when bool_and(e.kind = 'message.published' and (e.due_at > e.at) is not true) then array_agg(e.position) end
+            coalesce(array_agg(e.position) filter (where e.kind = 'message.published'), '{}'),
+            bool_and(e.kind = 'message.published' and (e.due_at > e.at) is not true)
         from leat.events e
         where e.position >= $1 and e.position < $2
         group by 1
-    $q$, leat_core.parts(after, upto)) s (channel_id integer, earliest timestamptz, bytes bigint, published bigint[])
+    $q$, leat_core.parts(after, upto)) s (channel_id integer, earliest timestamptz, bytes bigint, published bigint[], only_grew boolean)
     group by s.channel_id
 $$;
 
+-- Returns the ascending ids above "after" of the messages that were published or copied to some queues in a span, and not
+-- acked in it. An ack is final, so the other arrivals leave no trace in a snapshot. Returns null if fewer than a quarter
+-- were acked, because leaving them out would save less than it costs.
+-- kinds: arrives - message.published + message.acked
+create function leat_core.unacked_arrivals(after bigint, upto bigint, channels integer[], published bigint[]) returns bigint[]
+language plpgsql stable strict set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
+declare
+    acked   bigint[];
+    arrived bigint[];
+begin
+    with batches as materialized (
+        select *
+        from leat_core.walk($q$
+            select e.kind = 'message.acked', e.message_ids from leat.events e
+            where e.channel_id = any ($3) and e.position >= $1 and e.position < $2 and e.message_ids is not null and e.kind in ('message.acked', 'message.copied')
+        $q$, leat_core.parts(after, upto), channels) w (is_ack boolean, ids bigint[])
+        where after < any (w.ids)
+    )
+    select array(select unnest(b.ids) from batches b where b.is_ack order by 1), published || array(select unnest(b.ids) from batches b where not b.is_ack)
+    into acked, arrived;
+    if 4 * cardinality(acked) <= cardinality(arrived) then
+        return null;
+    end if;
+    return array(select a.id from (select unnest(arrived)) a (id) where a.id > after and acked[width_bucket(a.id, acked)] is distinct from a.id order by 1);
+end
+$$;
+
 -- Returns the messages that the events in a range of the log have added, changed or removed, as leat_core.replay does.
-create function leat_core.span_changes(after bigint, upto bigint, channels integer[] default null) returns setof leat.snapshot_message
+create function leat_core.span_changes(after bigint, upto bigint, channels integer[] default null, unacked bigint[] default null)
+returns setof leat.snapshot_message
 language sql stable as $$ -- runs under its callers' settings
     with deleted as materialized (
         select e.channel_id from leat_core.rare_log('{channel.deleted}', after, upto) e
     )
-    select r.* from leat_core.replay(after, upto, channels, states => '{}') r where r.channel_id <> all (array(table deleted))
+    select r.* from leat_core.replay(after, upto, channels, states => '{}', unacked => unacked) r where r.channel_id <> all (array(table deleted))
     union all
     select r.id, r.origin, r.copied, r.changed, r.delivered, r.recovered, r.due_at, r.channel_id, r.attempts, null::smallint, r.priority, r.chunk, r.until
     from leat_core.replay(after, after, array(table deleted)) r
+    where exists (table deleted)
 $$;
 
 -- Stores the changes of a span (log range between two snapshots). Returns its earliest event time, and the bytes
 -- written as a fraction of the span's size.
 create function leat_core.write_chunks(after bigint, upto bigint, out earliest timestamptz, out share numeric)
-language plpgsql set search_path = '' set work_mem = '8MB' set enable_seqscan = off set enable_sort = off as $$
+language plpgsql set search_path = '' set work_mem = '8MB' set enable_seqscan = off set enable_sort = off set plan_cache_mode = force_generic_plan as $$
 declare
     whole   boolean := not exists (select from leat.log_begin b where b.first_position > after + 1);
     written tid[];
@@ -129,11 +161,18 @@ begin
     with span as materialized (
         select * from leat_core.survey_span(after, upto)
     ), queues as materialized ( -- a queue that has only grown needs no replay, which saves most of the work
-        select s.channel_id, case when whole then s.published end as published
+        select s.channel_id, s.published, whole and s.only_grew as only_grew
         from span s
         where (select c.kind from leat.channels c where c.id = s.channel_id) = 'queue'
+    ), replayed as materialized (
+        select coalesce(array_agg(q.channel_id), '{}') as ids,
+            case when bool_and(q.published is not null) then array(select unnest(p.published) from queues p where not p.only_grew) end as published
+        from queues q
+        where not q.only_grew
     ), changes as materialized (
-        select x.* from (select array(select q.channel_id from queues q where q.published is null) offset 0) q (ids), leat_core.span_changes(after, upto, q.ids) x
+        select x.*
+        from (select r.ids, leat_core.unacked_arrivals(after, upto, r.ids, r.published) from replayed r offset 0) q (ids, unacked),
+            leat_core.span_changes(after, upto, q.ids, q.unacked) x
     ), ended as (
         update leat.snapshot_chunks c
         set (until, untils) = (
@@ -155,7 +194,7 @@ begin
         from (select * from changes x where x.state is not null order by x.id) x
         group by x.channel_id, x.state, x.id >> 30, x.origin is null, x.changed is null, x.recovered is null, x.priority is null
         union all
-        select q.channel_id, 0, q.published, null, null, null, null, null, null, null, null from queues q where q.published is not null
+        select q.channel_id, 0, q.published, null, null, null, null, null, null, null, null from queues q where q.only_grew
     ), begun as (
         insert into leat.snapshot_chunks (since, until, first_id, last_id, channel_id, state, skips, origins, copied, changed, delivered, recovered,
             attempts, priorities, due_ats)

@@ -56,10 +56,11 @@ $$;
 --   - messages that arrived after the snapshot and are still queued.
 --
 -- The parameters among and due save work for a caller that filters the result: it may lack messages with other ids, and
--- delayed messages that are due at other times.
+-- delayed messages that are due at other times. If unacked is given, it lists in ascending order the only ids above base
+-- that need a replay (leat_core.unacked_arrivals).
 create function leat_core.replay(
     base bigint, upto bigint, channels integer[] default null, ids int8range default '(,)', states smallint[] default '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}',
-    among int8multirange default null, due tstzrange default null
+    among int8multirange default null, due tstzrange default null, unacked bigint[] default null
 )
 returns setof leat.snapshot_message
 language plpgsql stable set search_path = '' set work_mem = '8MB' set plan_cache_mode = force_custom_plan
@@ -73,13 +74,19 @@ declare
     -- Where the replay starts. It can skip positions before the lowest wanted message id or the first channel
     -- declaration, which have no relevant events.
     after     bigint := greatest(base, lower(ids) - 1, (select min(c.epoch) from leat.channels c where c.id = any (channels)));
+    -- Up to this position, only the events of the snapshot's messages matter.
+    acked_to  bigint := case when unacked is null then after else coalesce(unacked[1] - 1, upto) end;
 begin
     if channels = '{}' or isempty(ids) then
         return;
     end if;
     return query
     with events as materialized (
-        select * from leat_core.queue_events(after, upto, channels, ids)
+        select * from leat_core.queue_events(after, acked_to, channels, int8range(null, base + 1)) e
+        where acked_to > after and (base >= any (e.message_ids) or e.message_ranges is not null)
+        union all
+        select * from leat_core.queue_events(acked_to, upto, channels, ids) e
+        where unacked is null or e.message_ids is not null or unacked[width_bucket(e.position, unacked)] = e.position
     ), batches as materialized (
         select e.*, x.state::smallint, x.attempts from events e join leat.effects x on x.kind = e.kind where e.message_ids is not null
     ), named as not materialized (
@@ -99,7 +106,7 @@ begin
                 min(n.position) = min(n.position) filter (where n.died_of_age) as torn
             from named n
             left join recovered r on r.id = n.id
-            where n.id >= low and n.id < high
+            where n.id >= low and n.id < high and (unacked is null or n.id <= base or unacked[width_bucket(n.id, unacked)] = n.id)
             group by n.id
         ) t
         join batches b on b.position = t.changed
@@ -123,6 +130,7 @@ begin
             select unnest(e.message_ids), unnest(e.origin_ids), e.position, e.due_at, e.channel_id from events e where e.kind = 'message.copied'
         ) e
         where e.id >= low and e.id < high and (coalesce(e.copied, e.id) < begins and forgotten @> e.id) is not true
+          and (unacked is null or e.id <= base or unacked[width_bucket(e.id, unacked)] = e.id)
           and e.channel_id in (select c.id from leat.channels c where c.id = any (array(select distinct x.channel_id from events x)) and c.kind = 'queue')
     ), torn as materialized (
         -- Expiring and dead-lettering a message are two events. Find the messages that the snapshot lacks because it

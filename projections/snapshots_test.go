@@ -156,3 +156,32 @@ func TestSnapshotsFollowRetention(t *testing.T) {
 	require.Equal(t, []string{"unknown", first}, texts(t, pool, `
 		select coalesce(leat_core.replay_base(p, leat_core.channels_at(p))::text, 'unknown') from leat.log_begin b, unnest(array[$1, b.event]) p`, to))
 }
+
+// A snapshot skips the messages that arrive and are acked within its span, whereas verification replays them all. The
+// two agree wherever a span begins, even between the ids of copies and their event.
+func TestSnapshotsSkipOnlyAckedArrivals(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.NewYoung(t)
+	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test'), leat_core.declare_channel('copies', 'queue', 'standard', '{}', 'test');
+		select leat.declare_link('q', 'copies');
+		select leat.publish_batch('q', '{1,2,3}'::text[], '{a,b,c}');
+		select leat.ack('q', array(select receipt from leat.poll('q', 2)));
+		select leat.publish_batch('q', '{4,5,6}'::text[], '{a,b,c}');
+		select leat.ack('copies', array(select receipt from leat.poll('copies', 4)));
+		select leat.ack('q', array(select receipt from leat.poll('q', 3) offset 1));
+		select leat.nack('q', array(select receipt from leat.poll('q', 1)), 'deadLetter');
+		select leat_core.purge_queue(id, 'test') from leat.channels where name = 'copies';
+		select leat.publish('q', '7');
+		select leat.ack(c.name, array(select receipt from leat.poll(c.name, 1))) from leat.channels c`)
+	last := texts(t, pool, `select last_value::text from leat.position_seq`)[0]
+	require.Equal(t, []string{"4"}, texts(t, pool, `
+		select cardinality(leat_core.unacked_arrivals(0, $1, leat_core.channels_at($1),
+			array(select position from leat.events where kind = 'message.published')))::text`, last), "one in flight, one dead, and two purged")
+	for _, position := range texts(t, pool, `select generate_series(1, $1::bigint - 1)::text`, last) {
+		exec(t, pool, `select leat_core.drop_snapshots(0)`)
+		snapshotAt(t, pool, position)
+		snapshotAt(t, pool, last)
+		require.Empty(t, texts(t, pool, `select d::text from leat_core.verify_snapshots() d`), "spans that meet at %s", position)
+	}
+	require.Empty(t, texts(t, pool, snapshotErrorsSQL, last))
+}
