@@ -11,6 +11,11 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"sync"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"leat/eventstore/wire"
 )
 
 // keysHeader holds further routing keys, from AMQP's CC and BCC.
@@ -112,34 +117,59 @@ func appendStrings(list []string, value any, levels int) []string {
 	return list
 }
 
+var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
+
 // decodeObject returns nil for empty input. All other input was validated before.
-func decodeObject(raw []byte) (object map[string]any) {
-	decoder := json.NewDecoder(bytes.NewReader(raw))
-	decoder.UseNumber()
-	if decoder.Decode(&object) != nil {
+func decodeObject(raw []byte) map[string]any {
+	from, _ := decoders.Get().(*jsontext.Decoder)
+	defer decoders.Put(from)
+	from.Reset(bytes.NewBuffer(raw), wire.Any)
+	value, err := decodeValue(from)
+	if err != nil {
 		return nil
 	}
-	normalize(object)
+	object, _ := value.(map[string]any)
 	return object
 }
 
-// normalize gives equal numbers, such as 1 and 1.0, the same text.
-func normalize(value any) any {
-	switch v := value.(type) {
-	case json.Number:
-		if exact, ok := new(big.Rat).SetString(string(v)); ok {
-			return json.Number(exact.RatString())
+// decodeValue reads the next value into the types of encoding/json. Equal numbers, such as 1 and 1.0, get the same text.
+func decodeValue(from *jsontext.Decoder) (any, error) {
+	token, err := from.ReadToken()
+	switch token.Kind() {
+	case jsontext.KindString:
+		return token.String(), nil
+	case jsontext.KindNumber:
+		if exact, ok := new(big.Rat).SetString(token.String()); ok {
+			return json.Number(exact.RatString()), nil
 		}
-	case []any:
-		for i := range v {
-			v[i] = normalize(v[i])
+		return json.Number(token.String()), nil
+	case jsontext.KindTrue, jsontext.KindFalse:
+		return token.Bool(), nil
+	case jsontext.KindBeginArray:
+		array := []any{}
+		for from.PeekKind() != jsontext.KindEndArray {
+			element, err := decodeValue(from)
+			if err != nil {
+				return nil, err
+			}
+			array = append(array, element)
 		}
-	case map[string]any:
-		for name := range v {
-			v[name] = normalize(v[name])
+		_, err = from.ReadToken()
+		return array, err
+	case jsontext.KindBeginObject:
+		object := map[string]any{}
+		for {
+			if token, err = from.ReadToken(); token.Kind() != jsontext.KindString {
+				return object, err
+			}
+			name := token.String() // the next read invalidates the token
+			if object[name], err = decodeValue(from); err != nil {
+				return nil, err
+			}
 		}
+	default:
+		return nil, err
 	}
-	return value
 }
 
 // contains reports whether the first JSON value contains the second, by the rules that PostgreSQL's jsonb operator @>
