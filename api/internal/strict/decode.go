@@ -15,9 +15,13 @@ import (
 )
 
 var (
-	options     = optionsWith()
-	longOptions = optionsWith(json.UnmarshalFromFunc(countItems))
-	fileOptions = optionsWith(json.UnmarshalFromFunc(countItems), fileSpellings)
+	options     = optionsWith(requestHooks)
+	longOptions = optionsWith(requestHooks, json.UnmarshalFromFunc(countItems))
+	fileOptions = optionsWith(requestHooks, json.UnmarshalFromFunc(countItems), fileSpellings)
+
+	// A message has no list of strings and no policy, so its strings need not pay for requestHooks.
+	messageOptions = optionsWith()
+	requestHooks   = json.JoinUnmarshalers(json.UnmarshalFromFunc(notNull[string]), policySpellings)
 )
 
 func optionsWith(more ...*json.Unmarshalers) json.Options {
@@ -25,9 +29,8 @@ func optionsWith(more ...*json.Unmarshalers) json.Options {
 		json.RejectUnknownMembers(true),
 		json.WithUnmarshalers(json.JoinUnmarshalers(
 			json.UnmarshalFromFunc(raw),
-			json.UnmarshalFromFunc(notNull[string]),
 			json.UnmarshalFromFunc(messageID),
-			spellings,
+			timeSpellings,
 			json.JoinUnmarshalers(more...),
 		)),
 	)
@@ -38,7 +41,7 @@ func optionsWith(more ...*json.Unmarshalers) json.Options {
 func Decode(data []byte, v any) error {
 	with := options
 	if len(data) > maxItems && commas(data) >= maxItems { // count items only if needed: it is slow
-		with = optionsWith(json.UnmarshalFromFunc(countValues()))
+		with = optionsWith(requestHooks, json.UnmarshalFromFunc(countValues()))
 	}
 	_, err := decode(data, v, with)
 	respell(reflect.ValueOf(v), "")
@@ -48,7 +51,7 @@ func Decode(data []byte, v any) error {
 // DecodeMessage strictly decodes one message from JSON. It skips Decode's enum normalization and list limits, because a
 // message has no enum fields, and no list except its causes.
 func DecodeMessage(data []byte, v any) error {
-	_, err := decode(data, v, options)
+	_, err := decode(data, v, messageOptions)
 	return err
 }
 

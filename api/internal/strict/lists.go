@@ -72,7 +72,7 @@ func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*
 		ExpectedVersions limitedValue[map[string]*int64] `json:"expectedVersions"`
 	}
 	request.Messages.each = each
-	_, err := decode(data, &request, options)
+	_, err := decode(data, &request, messageOptions)
 	*versions = request.ExpectedVersions.value
 	if request.Messages.stopped != nil {
 		return request.Messages.stopped

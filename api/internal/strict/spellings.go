@@ -16,12 +16,11 @@ import (
 	"leat/eventstore/spec"
 )
 
-// spellings are the JSON unmarshalers for the alternative notations that all input may use, such as a byte size written
-// as a string. Otherwise, JSON types are strict.
-var spellings = json.JoinUnmarshalers(
-	scalarUnmarshaler(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) }),
-	scalarUnmarshaler(`"`, "bytes", literal.Size),
-	scalarUnmarshaler("tf", "paused", reason),
+// These unmarshalers read the alternative notations that all input may use, such as a byte size written as a string.
+// Otherwise, JSON types are strict.
+var (
+	timeSpellings   = scalarUnmarshaler(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) })
+	policySpellings = json.JoinUnmarshalers(scalarUnmarshaler(`"`, "bytes", literal.Size), scalarUnmarshaler("tf", "paused", reason))
 )
 
 // fileSpellings are lenient unmarshalers for configuration files. They convert a scalar to the type of its field,
