@@ -10,18 +10,26 @@ create function leat_core.deduplicate(
 language plpgsql as $$
 #variable_conflict use_variable
 declare
+    until  timestamptz := now_ + entry.dedup_window; -- inside the statements, it would be computed for each row
     stored integer;
     done   text;
 begin
     if not wait then
         done := set_config('lock_timeout', '100ms', true);
     end if;
-    -- Try a plain insert first: "on conflict" searches the index twice, and duplicates are rare. This needs a
-    -- subtransaction, so it is not done in a caller's own transaction.
-    if not wait and cardinality(ids) >= 8 then
+    if cardinality(ids) = 1 and statuses is null and dedup_ids[1] is not null then -- a single id needs no sorting
+        insert into leat.dedup (channel_id, dedup_id, message_id, expires_at, answer)
+        values (entry.id, dedup_ids[1], ids[1], until, answers[1])
+        on conflict do nothing;
+        if found then
+            return;
+        end if;
+    elsif not wait and cardinality(ids) >= 8 then
+        -- Try a plain insert first: "on conflict" searches the index twice, and duplicates are rare. This needs a
+        -- subtransaction, so it is not done in a caller's own transaction.
         begin
             insert into leat.dedup (channel_id, dedup_id, message_id, expires_at, answer)
-            select * from leat_core.dedup_rows(entry.id, dedup_ids, ids, now_ + entry.dedup_window, answers, statuses);
+            select * from leat_core.dedup_rows(entry.id, dedup_ids, ids, until, answers, statuses);
             return;
         exception
             when unique_violation then null;
@@ -29,7 +37,7 @@ begin
     end if;
     loop
         insert into leat.dedup (channel_id, dedup_id, message_id, expires_at, answer)
-        select * from leat_core.dedup_rows(entry.id, dedup_ids, ids, now_ + entry.dedup_window, answers, statuses)
+        select * from leat_core.dedup_rows(entry.id, dedup_ids, ids, until, answers, statuses)
         on conflict do nothing;
         get diagnostics stored = row_count;
         if stored = cardinality(array_remove(dedup_ids, null)) then
