@@ -90,7 +90,9 @@ func (s *Subscription) step() (batch eventstore.StreamBatch, w waitCondition, er
 		s.paused = s.member.pausedFor()
 		return s.batch(nil, nil), waitCondition{done: true}, nil
 	}
+	s.mu.Lock()
 	room := s.freeSlots()
+	s.mu.Unlock()
 	if room == 0 || s.idle() {
 		s.err = s.endedBy(s.ring.endError())
 		return batch, w, s.err
@@ -134,13 +136,11 @@ func (s *Subscription) assignmentChanged() (bool, error) {
 	return changed && s.grouped(), err
 }
 
-// freeSlots returns how many messages the subscription may deliver now.
+// freeSlots returns how many messages the subscription may deliver now. The caller holds mu.
 func (s *Subscription) freeSlots() int {
 	if s.request.Window == 0 {
 		return batchMessages
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	outstanding := 0
 	for _, sh := range s.partitions {
 		outstanding += sh.backlog.count

@@ -152,11 +152,12 @@ func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 		return err
 	}
 	s.mu.Lock()
+	wasFull := s.freeSlots() == 0
 	freed := sh.backlog.ack(offset)
 	sh.acked = max(sh.acked, offset+1)
 	s.mu.Unlock()
 	s.member.signalProgress()
-	if freed {
+	if freed && wasFull { // otherwise Next does not wait for room
 		signal(s.acked)
 	}
 	return nil
