@@ -115,7 +115,7 @@ func (x *write) statement(way lockWaitMode) stmt.Statement {
 type writeResult struct {
 	ids                  pgtype.FlatArray[int64]
 	statuses             []string
-	offsets              []*eventstore.Offset
+	offsets              pgtype.FlatArray[pgtype.Int8]
 	notes                pgtype.FlatArray[pgtype.Text]
 	msgIndexes, channels pgtype.FlatArray[int32]
 	dead                 []bool
@@ -136,7 +136,10 @@ func (w *writeResult) responses(messages int) ([]messageResult, error) {
 	responses := make([]messageResult, messages)
 	for i := range responses {
 		a := &responses[i]
-		a.id, a.offset = eventstore.MessageID(getCell(w.ids, i)), getCell(w.offsets, i)
+		a.id = eventstore.MessageID(getCell(w.ids, i))
+		if offset := getCell(w.offsets, i); offset.Valid {
+			a.offset = new(eventstore.Offset(offset.Int64))
+		}
 		a.status = cmp.Or(publishStatus(getCell(w.statuses, i)), stored)
 		a.version = getCell(w.versions, i).Int64
 		if note := getCell(w.notes, i); a.status != duplicate {
