@@ -29,8 +29,8 @@ type auditSample struct {
 
 // startAudited runs a broker with a history of acked orders, each with its own routing key. The last order of each
 // batch starts a chain of caused messages.
-func (a *arena) startAudited(orders int) *contestant {
-	b, ctx, on := a.b, a.b.Context(), a.startLeat(*compareLeat)
+func (a *arena) startAudited(program string, orders int) *contestant {
+	b, ctx, on := a.b, a.b.Context(), a.startLeat(program)
 	_, err := on.http.DeclareChannel(ctx, "orders", api.ChannelSpec{})
 	require.NoError(b, err)
 	_, err = on.http.DeclareChannel(ctx, "steps", api.ChannelSpec{Kind: commands.Stream})
@@ -66,7 +66,7 @@ func (a *arena) startAudited(orders int) *contestant {
 		}
 		list, err := on.http.Projections(ctx)
 		return err == nil && !slices.ContainsFunc(list.Projections, func(p api.Projection) bool { return p.Position < end })
-	}, 10*time.Minute, time.Second, "the indexes do not catch up with the log")
+	}, 3*time.Minute, time.Second, "the indexes do not catch up with the log")
 	return on
 }
 

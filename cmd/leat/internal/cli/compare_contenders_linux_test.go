@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"time"
 
@@ -22,15 +21,7 @@ import (
 // prepare creates a benchmark's queue or stream on one of the compared systems. The contender argument names the system
 // and its variant, such as "amqp" or "fifo-release".
 func (a *arena) prepare(l *load, workload, contender string) (on *contestant, remove func()) {
-	way, released := strings.CutSuffix(contender, "-release")
-	switch {
-	case released:
-		on = a.server("release")
-	case slices.Contains([]string{"rabbitmq", "postgresql", "jetstream", "messagedb", "log-1x", "log-10x"}, way):
-		on = a.server(way)
-	default:
-		on = a.server("leat")
-	}
+	way, on := strings.TrimSuffix(contender, "-release"), a.serverOf(workload, contender)
 	switch way {
 	case "postgresql":
 		return on, a.overSQL(l, on)
@@ -42,6 +33,12 @@ func (a *arena) prepare(l *load, workload, contender string) (on *contestant, re
 		return on, a.overMessageDB(l, on, workload)
 	case "log-1x", "log-10x":
 		l.send = auditQuery(on, workload)
+		return on, func() {}
+	case "headers":
+		return on, a.overHeadersExchange(l, on)
+	}
+	if strings.HasPrefix(workload, "load") {
+		a.withStoredEntities(l, on, workload == "load-closed")
 		return on, func() {}
 	}
 	remove = a.overHTTP(l, on, way, workload)
@@ -104,6 +101,29 @@ func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove 
 			require.NoError(a.b, l.broker.DeleteChannel(ctx, l.channel, true))
 		}
 		require.NoError(a.b, l.broker.DeleteChannel(ctx, queue, true))
+	}
+}
+
+// overHeadersExchange publishes to an exchange that links five queues by the header "type". One link matches.
+func (a *arena) overHeadersExchange(l *load, on *contestant) (remove func()) {
+	ctx, channels := a.b.Context(), []string{l.channel}
+	l.broker = on.http
+	_, err := l.broker.DeclareChannel(ctx, l.channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Headers})
+	require.NoError(a.b, err)
+	for _, event := range []string{"Placed", "Paid", "Shipped", "Cancelled", "Returned"} {
+		queue, match := l.channel+"-"+event, spec.Match{Headers: fmt.Appendf(nil, `{"type":"Order%s"}`, event)}
+		_, err = l.broker.DeclareChannel(ctx, queue, api.ChannelSpec{})
+		require.NoError(a.b, err)
+		_, err = l.broker.DeclareLink(ctx, api.LinkSpec{Source: l.channel, Target: queue, Match: match})
+		require.NoError(a.b, err)
+		channels = append(channels, queue)
+	}
+	return func() {
+		routed, err := l.broker.Poll(ctx, channels[1], api.PollRequest{Max: 1})
+		require.NoError(a.b, expectMessages(int(min(1, l.publish.count())), len(routed), err))
+		for _, channel := range channels {
+			require.NoError(a.b, l.broker.DeleteChannel(ctx, channel, true))
+		}
 	}
 }
 
@@ -191,8 +211,8 @@ func publishConfirmed(ctx context.Context, ch *amqp.Channel, exchange string, me
 		}
 	}
 	for _, confirm := range confirms {
-		if !confirm.Wait() {
-			return errors.New("a message was not confirmed")
+		if ok, err := confirm.WaitContext(ctx); !ok {
+			return errors.Join(err, errors.New("a message was not confirmed"))
 		}
 	}
 	return nil

@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"cmp"
+	"context"
 	"flag"
 	"fmt"
 	"math"
 	"os"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,10 +22,14 @@ var (
 	comparePeers   = flag.String("compare.peers", "", "the folder that .ci/peers prints")
 	compareRows    = flag.String("compare.rows", "", "regular expression for the names of the rows")
 	compareTurns   = flag.Int("compare.turns", 5, "turns of each contender in each workload")
-	compareTurn    = flag.Duration("compare.turn", 700*time.Millisecond, "length of a turn")
+	compareMost    = flag.Int("compare.most", 20, "turns at most, for a row that is unclear")
+	compareBudget  = flag.Duration("compare.budget", 17*time.Minute, "time after which no round begins")
+	compareTurn    = flag.Duration("compare.turn", 400*time.Millisecond, "length of a turn")
 	compareOut     = flag.String("compare.out", "", "folder for the table and the chart")
 	comparePage    = flag.String("compare.page", "", "page of the manual that gets both")
 )
+
+const turnTimeout = time.Minute // how much longer than planned a turn may take
 
 // workload is a leat bench configuration. Its message count is sized for a one-second run.
 type workload struct {
@@ -37,6 +44,7 @@ var workloads = []workload{
 	{"batches", "publish by 100, 8 producers", benchConfig{work: benchPublish, workers: 8, batch: 100}},
 	{"drain-1", "drain singly, 8 consumers", benchConfig{work: benchConsume, workers: 8, batch: 1, count: 10_000}},
 	{"drain-100", "drain by 100, 8 consumers", benchConfig{work: benchConsume, workers: 8, batch: 100, count: 25_000}},
+	{"drain-keys", "drain by 100 with 200 keys", benchConfig{work: benchConsume, workers: 8, batch: 100, count: 25_000, keys: 200}},
 	{"mixed", "8 producers and 8 consumers", benchConfig{work: benchBoth, workers: 8, batch: 1, push: true, prefetch: 100}},
 	{"steady", "200 messages/s", benchConfig{work: benchLatency, workers: 8, batch: 1, push: true, prefetch: 100, rate: 200}},
 	{"lone", "a lone publish, poll and ack", benchConfig{work: benchPublish, workers: 1, batch: 1}},
@@ -46,57 +54,106 @@ var workloads = []workload{
 	{"append-8", "append with a version, 8 writers", benchConfig{work: benchPublish, workers: 8, batch: 1}},
 	{"append-64", "append with a version, 64 writers", benchConfig{work: benchPublish, workers: 64, batch: 1}},
 	{"load", "load a key of 20 events", benchConfig{work: benchPublish, workers: 1, batch: 1}},
-	// Run the stream workloads late: a broker keeps decoding the WAL for a minute after its last subscriber leaves,
-	// which would skew later measurements.
+	{"load-closed", "load a key from a closed partition", benchConfig{work: benchPublish, workers: 1, batch: 1}},
+	{"command-8", "a command on an entity, 8 writers", benchConfig{work: benchPublish, workers: 8, batch: 1}},
+	{"command-64", "a command on an entity, 64 writers", benchConfig{work: benchPublish, workers: 64, batch: 1}},
 	{"stream-1", "stream with 10 points, singly", benchConfig{work: benchStream, workers: 1, batch: 1, subscribers: 10, points: true}},
 	{"stream-100", "stream with 10 points, by 100", benchConfig{work: benchStream, workers: 1, batch: 100, subscribers: 10, points: true}},
+	{"history", "view snapshots and key index", benchConfig{work: benchLatency, workers: 4, batch: 100, rate: 5000}},
+	{"idle", "an idle broker", benchConfig{}},
 	{"audit-queue", "a queue at a past moment", benchConfig{work: benchPublish, workers: 1, batch: 1}},
 	{"audit-key", "search by key", benchConfig{work: benchPublish, workers: 1, batch: 1}},
 	{"audit-flow", "a flow of 20", benchConfig{work: benchPublish, workers: 1, batch: 1}},
 }
 
-// comparisons returns the rows of the table, each with its target ratio, or 0 for none.
+func workloadNamed(name string) workload {
+	return workloads[slices.IndexFunc(workloads, func(w workload) bool { return w.name == name })]
+}
+
+// stages group the workloads. Each stage has new servers, because some workloads affect later ones: for example, a
+// broker keeps decoding the WAL for a minute after its last subscriber has left.
+var stages = []struct {
+	workloads string  // a regular expression
+	share     float64 // of the time budget; later stages get what it leaves over
+}{
+	{"^(publish|batches|drain|mixed|steady|lone)", 35},
+	{"^audit", 14},
+	{"^(load$|append|command)", 14},
+	{"^features", 10},
+	{"^load-closed", 4},
+	{"^history", 9},
+	{"^idle", 8},
+	{"^stream", 6},
+}
+
+// pageRows are the rows of the performance page.
+var pageRows = []comparison{
+	{"publish-1", "amqp", "rabbitmq", throughput, 0.9},
+	{"publish-8", "amqp", "rabbitmq", throughput, 1.1},
+	{"publish-64", "amqp", "rabbitmq", throughput, 1.5},
+	{"batches", "amqp", "rabbitmq", throughput, 2},
+	{"drain-1", "amqp", "rabbitmq", throughput, 0},
+	{"drain-100", "amqp", "rabbitmq", throughput, 0},
+	{"mixed", "amqp", "rabbitmq", throughput, 1.1},
+	{"steady", "amqp", "rabbitmq", latency, 1.3},
+	{"steady", "amqp", "rabbitmq", cpu, 1.4},
+	{"drain-1", "http", "postgresql", throughput, 0.8},
+	{"stream-1", "http", "jetstream", throughput, 0},
+	{"stream-100", "http", "jetstream", throughput, 0},
+	{"stream-1", "http", "messagedb", throughput, 0},
+	{"stream-100", "http", "messagedb", throughput, 0},
+	{"append-8", "http", "messagedb", throughput, 0},
+	{"append-64", "http", "messagedb", throughput, 0},
+	{"command-8", "http", "messagedb", throughput, 0},
+	{"command-64", "http", "messagedb", throughput, 1},
+	{"load", "http", "messagedb", throughput, 0.3},
+	{"load-closed", "http", "messagedb", throughput, 0},
+	{"audit-queue", "log-10x", "log-1x", latency, 2},
+	{"audit-key", "log-10x", "log-1x", latency, 2},
+	{"audit-flow", "log-10x", "log-1x", latency, 2},
+	{"mixed", "http", "amqp", throughput, 1},
+	{"batches", "fifo", "http", throughput, 0.75},
+	{"drain-100", "fifo", "http", throughput, 0},
+	{"drain-keys", "fifo", "http", throughput, 0},
+	{"features-1", "http", "bare", cpu, 1.4},
+	{"features-100", "http", "bare", cpu, 1.6},
+	{"features-100", "headers", "bare", cpu, 2.5},
+	{"features-1", "all-standard", "bare", cpu, 1.4},
+	{"features-100", "all-standard", "bare", cpu, 2.5},
+	{"features-1", "all-fifo", "bare", cpu, 1.4},
+	{"features-100", "all-fifo", "bare", cpu, 2.5},
+	{"load", "http", "http-release", cpu, 0.6},
+	{"load-closed", "http", "http-release", cpu, 0.7},
+	{"drain-100", "fifo", "fifo-release", throughput, noRegression},
+	{"drain-keys", "fifo", "fifo-release", throughput, noRegression},
+	{"history", "http", "http-release", cpu, 0.65},
+	{"idle", "http", "http-release", transactions, 12},
+}
+
+// noRegression is the least that Leat has to keep of the last release's performance.
+const noRegression = 0.9
+
+// comparisons returns the rows of the page, and then compares each of their workloads with the last release.
 func comparisons() []comparison {
-	rows := []comparison{
-		{"publish-1", "amqp", "rabbitmq", throughput, 0.9},
-		{"publish-8", "amqp", "rabbitmq", throughput, 1.1},
-		{"publish-64", "amqp", "rabbitmq", throughput, 1.5},
-		{"batches", "amqp", "rabbitmq", throughput, 2},
-		{"drain-1", "amqp", "rabbitmq", throughput, 0},
-		{"drain-100", "amqp", "rabbitmq", throughput, 0},
-		{"mixed", "amqp", "rabbitmq", throughput, 1.1},
-		{"steady", "amqp", "rabbitmq", latency, 1.3},
-		{"steady", "amqp", "rabbitmq", cpu, 1.4},
-		{"drain-1", "http", "postgresql", throughput, 0.8},
-		{"stream-1", "http", "jetstream", throughput, 0},
-		{"stream-100", "http", "jetstream", throughput, 0},
-		{"stream-1", "http", "messagedb", throughput, 0},
-		{"stream-100", "http", "messagedb", throughput, 0},
-		{"append-8", "http", "messagedb", throughput, 0},
-		{"append-64", "http", "messagedb", throughput, 0},
-		{"load", "http", "messagedb", throughput, 0},
-		{"audit-queue", "log-10x", "log-1x", latency, 2},
-		{"audit-key", "log-10x", "log-1x", latency, 2},
-		{"audit-flow", "log-10x", "log-1x", latency, 2},
-		{"mixed", "http", "amqp", throughput, 1},
-		{"batches", "fifo", "http", throughput, 0.75},
-		{"drain-100", "fifo", "http", throughput, 0.75},
-	}
-	for _, mix := range []string{"http", "all-standard", "all-fifo"} {
-		rows = append(rows, comparison{"features-1", mix, "bare", cpu, 1.4}, comparison{"features-100", mix, "bare", cpu, 2.5})
-	}
-	rows = append(rows, comparison{"lone", "http", "http-release", cpu, 1 / 0.9}, comparison{"lone-carried", "http", "http-release", cpu, 1 / 0.9})
-	everyday := []string{"publish-1", "publish-8", "publish-64", "batches", "drain-1", "drain-100", "mixed"}
-	for _, way := range []string{"http", "amqp"} {
-		for _, name := range everyday {
-			rows = append(rows, comparison{name, way, way + "-release", throughput, 0.9})
+	rows := slices.Clone(pageRows)
+	withRelease := func(workload, way string, m measure) {
+		row := comparison{workload, way, way + "-release", m, noRegression}
+		if m != throughput {
+			row.aim = 1 / noRegression
 		}
-		rows = append(rows, comparison{"steady", way, way + "-release", latency, 1 / 0.9}, comparison{"steady", way, way + "-release", cpu, 1 / 0.9})
+		if !slices.ContainsFunc(rows, func(c comparison) bool { return c.name() == row.name() }) {
+			rows = append(rows, row)
+		}
 	}
-	return append(rows,
-		comparison{"append-8", "http", "http-release", throughput, 0.9}, comparison{"load", "http", "http-release", throughput, 0.9},
-		comparison{"batches", "fifo", "fifo-release", throughput, 0.9}, comparison{"drain-100", "fifo", "fifo-release", throughput, 0.9},
-		comparison{"stream-1", "http", "http-release", throughput, 0.9}, comparison{"stream-100", "http", "http-release", throughput, 0.9})
+	for _, c := range pageRows {
+		withRelease(c.workload, strings.Replace(c.of, "log-10x", "log-1x", 1), c.measure) // a second long log would take minutes to fill
+		if c.to == "rabbitmq" {
+			withRelease(c.workload, "http", c.measure)
+		}
+	}
+	withRelease("lone", "http", cpu)
+	withRelease("lone-carried", "http", cpu)
+	return rows
 }
 
 // BenchmarkCompare implements make compare. The compared systems take short turns at each workload, so that noise
@@ -112,46 +169,134 @@ func BenchmarkCompare(b *testing.B) {
 	rows := slices.DeleteFunc(comparisons(), func(c comparison) bool { return !selected.MatchString(c.name()) })
 	require.NotEmpty(b, rows, "ROWS matches none of %v", comparisons())
 
-	a := newArena(b)
-	results := turns{}
+	m := contest{least: *compareTurns, most: *compareMost, deadline: time.Now().Add(*compareBudget), results: turns{}, failed: map[[2]string]bool{}}
+	ctx, cancel := context.WithDeadline(b.Context(), m.deadline.Add(20*time.Second)) // lets the last round finish
+	defer cancel()
+	staged, shares := make([][]comparison, len(stages)), 0.0
+	for i, stage := range stages {
+		in := regexp.MustCompile(stage.workloads)
+		if staged[i] = slices.DeleteFunc(slices.Clone(rows), func(c comparison) bool { return !in.MatchString(c.workload) }); len(staged[i]) > 0 {
+			shares += stage.share
+		}
+	}
+	for i, stage := range stages {
+		if len(staged[i]) == 0 {
+			continue
+		}
+		a := &arena{b: &contained{TB: b, ctx: ctx}, servers: map[string]*contestant{}}
+		m.turn = a.turn
+		m.play(staged[i], time.Now().Add(time.Duration(float64(time.Until(m.deadline))*stage.share/shares)))
+		shares -= stage.share
+		m.save(b, rows) // an interrupted run keeps its finished stages
+		a.b.cleanUp()
+	}
+	fmt.Print("\n", m.table(rows, true), m.summary(rows))
+	if *comparePage != "" {
+		m.updatePage(b, rows)
+	}
+	require.Empty(b, slices.DeleteFunc(rows, func(c comparison) bool {
+		_, _, ratio := c.outcome(m.results)
+		return ratio.n >= m.least
+	}), "these rows have failed, or BUDGET is too short")
+}
+
+// contest decides who takes a turn when, and keeps the results.
+type contest struct {
+	least, most int       // turns of a row
+	deadline    time.Time // no round begins after it
+	turn        func(workload, contender string) (got figures, ok bool)
+	results     turns
+	failed      map[[2]string]bool // by workload and contender
+}
+
+func (m *contest) hasFailed(c comparison) bool {
+	return m.failed[[2]string{c.workload, c.of}] || m.failed[[2]string{c.workload, c.to}]
+}
+
+// play gives all rows their least number of turns. Until the given time, it then gives more to those that are unclear.
+func (m *contest) play(rows []comparison, until time.Time) {
 	for _, w := range workloads {
-		var names []string
-		for _, row := range rows {
-			if row.workload == w.name {
-				names = append(names, row.of, row.to)
-			}
+		same := slices.DeleteFunc(slices.Clone(rows), func(c comparison) bool { return c.workload != w.name })
+		if len(same) == 0 {
+			continue
 		}
-		slices.Sort(names)
-		names = slices.Compact(names)
-		for _, name := range names {
-			a.turn(w, name, *compareTurn/3) // warm-up: opens connections and fills PostgreSQL's plan cache
-		}
-		for round := range *compareTurns {
-			for i := range names {
-				name := names[(round+i)%len(names)] // rotate the order in each round
-				got := a.turn(w, name, *compareTurn)
-				results[[2]string{w.name, name}] = append(results[[2]string{w.name, name}], got)
-				fmt.Fprintf(os.Stderr, "%-13s %-13s %7.0f/s %7.2f ms %6.0f µs of CPU\n", w.name, name, got[throughput], got[latency], got[cpu])
-			}
+		m.round(same)
+		delete(m.results, w.name) // that was the warm-up, which opens connections and fills PostgreSQL's plan cache
+		for range m.least {
+			m.round(same)
 		}
 	}
-	writeComparison(b, rows, results)
-}
-
-// turn benchmarks one of the compared systems for the given time. If no message gets through, it doubles the time and
-// tries again.
-func (a *arena) turn(w workload, name string, length time.Duration) figures {
-	for ; ; length *= 2 {
-		if got := a.measure(w, name, length); got[throughput] > 0 {
-			return got
+	taken := func(c comparison) int {
+		_, _, ratio := c.outcome(m.results)
+		return ratio.n
+	}
+	rank := func(c comparison) int {
+		if c.onPage() && c.aimResult(m.results) == verdictUnclear {
+			return taken(c) / 2 // these matter most
 		}
-		require.Less(a.b, length, benchIdle, "%s, %s: no message gets through", w.name, name)
+		return taken(c)
+	}
+	for time.Now().Before(until) {
+		open := slices.DeleteFunc(slices.Clone(rows), func(c comparison) bool { return m.hasFailed(c) || taken(c) >= m.most || !c.unclear(m.results) })
+		if len(open) == 0 {
+			return
+		}
+		next := slices.MinFunc(open, func(a, b comparison) int { return cmp.Compare(rank(a), rank(b)) })
+		open = slices.DeleteFunc(open, func(c comparison) bool { return c.workload != next.workload || rank(c) != rank(next) })
+		// Three more values let the interval leave out one more at each end. Looking more often would raise the
+		// chance of a wrong verdict.
+		for range min(3, m.most-taken(next)) {
+			m.round(open)
+		}
 	}
 }
 
-// measure puts a load on a new queue or stream.
-func (a *arena) measure(w workload, name string, length time.Duration) (got figures) {
-	b, ctx := a.b, a.b.Context()
+// round gives one turn to each contender of some rows, which have the same workload.
+func (m *contest) round(rows []comparison) {
+	if !time.Now().Before(m.deadline) {
+		return
+	}
+	var names []string
+	for _, c := range rows {
+		if !m.hasFailed(c) {
+			names = append(names, c.of, c.to)
+		}
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	workload, round := rows[0].workload, map[string]figures{}
+	for i := range names {
+		name := names[(len(m.results[workload])+i)%len(names)] // rotate the order in each round
+		got, ok := m.turn(workload, name)
+		round[name], m.failed[[2]string{workload, name}] = got, !ok
+	}
+	m.results[workload] = append(m.results[workload], round)
+}
+
+// turn measures one contender. If no message gets through, it doubles the time and tries again.
+func (a *arena) turn(workload, name string) (got figures, ok bool) {
+	w, length := workloadNamed(workload), *compareTurn
+	fmt.Fprintf(os.Stderr, "%s %-13s %-20s ", time.Now().Format(time.TimeOnly), workload, name)
+	ok = a.b.try(func() {
+		switch workload {
+		case "idle": // these two have to span the intervals of background tasks
+			got = a.measureIdle(name, 25*length)
+		case "history":
+			got = a.measureHistory(w, name, 5*length)
+		default:
+			for messages := int64(0); messages == 0; length *= 2 {
+				got, messages = a.measureLoad(w, name, length)
+				require.True(a.b, messages > 0 || length < benchIdle, "no message gets through")
+			}
+		}
+		fmt.Fprintf(os.Stderr, "%8.1f/s %7.2f ms %7.1f µs of CPU\n", got[throughput]+got[transactions], got[latency], got[cpu])
+	})
+	return got, ok
+}
+
+// measureLoad puts a load on a new queue or stream.
+func (a *arena) measureLoad(w workload, name string, length time.Duration) (got figures, messages int64) {
+	b := a.b
 	config := w.benchConfig
 	if config.rate > 0 {
 		length *= 2 // run rate-limited loads longer, to get enough samples for a median
@@ -160,6 +305,8 @@ func (a *arena) measure(w workload, name string, length time.Duration) (got figu
 	l := newLoad(config, nil)
 	on, remove := a.prepare(l, w.name, name)
 	defer remove()
+	ctx, cancel := context.WithTimeout(b.Context(), length+turnTimeout)
+	defer cancel()
 	if send := l.send; config.rate > 0 {
 		l.send = stamped(send)
 	}
@@ -174,10 +321,10 @@ func (a *arena) measure(w workload, name string, length time.Duration) (got figu
 	a.settle()
 	before := cpuTime(b, on.pid)
 	require.NoError(b, run(ctx))
-	require.NoError(b, l.failure(), "%s, %s", w.name, name)
+	require.NoError(b, cmp.Or(l.failure(), ctx.Err()))
 	a.settle() // wait for the servers' deferred background work, so that it is measured too
 	f := measured.figure(l.began, l.size)
 	got[throughput], got[latency] = f.PerSecond, f.Latency.P50.Duration().Seconds()*1000
 	got[cpu] = float64((cpuTime(b, on.pid) - before).Microseconds()) / float64(f.Messages)
-	return got
+	return got, f.Messages
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
@@ -26,39 +28,90 @@ import (
 
 // arena starts the servers of make compare when they are first needed.
 type arena struct {
-	b       *testing.B
+	b       *contained
 	servers map[string]*contestant
 }
 
 // contestant is a server, with the ways to reach it.
 type contestant struct {
-	pid  int // root of the server's process tree
-	http *client.Client
-	amqp string
-	nats string
-	pool *pgxpool.Pool
+	pid         int // root of the server's process tree
+	http        *client.Client
+	amqp        string
+	nats        string
+	pool        *pgxpool.Pool
+	databaseURL string
 
-	samples []auditSample // what the audit queries ask about
+	samples      []auditSample // what the audit queries ask about
+	loadKey      sender        // loads one of the stored entities
+	statementLog string        // PostgreSQL's log file
+
+	// Counters at the end of the last turn.
+	history      historyWork
+	transactions float64
+	countedAt    time.Time
 }
 
-func newArena(b *testing.B) *arena {
-	b.Helper()
-	return &arena{b: b, servers: map[string]*contestant{}}
+// contained is a benchmark in which a failed assertion ends only the current call of try.
+type contained struct {
+	testing.TB
+	ctx      context.Context //nolint:containedctx // as in testing.B
+	cleanups []func()
 }
 
-func (a *arena) server(name string) *contestant {
-	if a.servers[name] == nil {
-		a.servers[name] = map[string]func() *contestant{
-			"leat":       func() *contestant { return a.startLeat(*compareLeat) },
-			"release":    func() *contestant { return a.startLeat(*compareRelease) },
-			"postgresql": a.startPostgreSQL,
-			"rabbitmq":   a.findRabbitMQ,
-			"jetstream":  a.startNATS,
-			"messagedb":  a.startMessageDB,
-			"log-1x":     func() *contestant { return a.startAudited(auditOrders) },
-			"log-10x":    func() *contestant { return a.startAudited(10 * auditOrders) },
-		}[name]()
+func (c *contained) Context() context.Context { return c.ctx }
+func (c *contained) Cleanup(f func())         { c.cleanups = append(c.cleanups, f) }
+func (c *contained) FailNow()                 { runtime.Goexit() }
+
+func (c *contained) Errorf(format string, args ...any) {
+	fmt.Fprintf(os.Stderr, format+"\n", args...) // a benchmark would report it only at its end
+	c.Fail()
+}
+
+func (c *contained) try(f func()) (ok bool) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		f()
+		ok = true
+	}()
+	<-done
+	return ok
+}
+
+func (c *contained) cleanUp() {
+	for _, f := range slices.Backward(c.cleanups) {
+		c.try(f)
 	}
+}
+
+// serverOf returns the server of a contender, such as "amqp" or "fifo-release".
+func (a *arena) serverOf(workload, contender string) *contestant {
+	name, program := "leat", *compareLeat
+	way, released := strings.CutSuffix(contender, "-release")
+	if released {
+		name, program = "release", *compareRelease
+	}
+	start := map[string]func() *contestant{
+		"postgresql": func() *contestant { return a.startPostgreSQL(nil) },
+		"rabbitmq":   a.findRabbitMQ,
+		"jetstream":  a.startNATS,
+		"messagedb":  a.startMessageDB,
+		"log-1x":     func() *contestant { return a.startAudited(program, auditOrders) },
+		"log-10x":    func() *contestant { return a.startAudited(program, 10*auditOrders) },
+	}[way]
+	switch {
+	case start != nil:
+		name = contender
+	case workload == "history":
+		start = func() *contestant { return a.startProfiled(program) }
+	default:
+		start = func() *contestant { return a.startLeat(program) }
+	}
+	if _, tried := a.servers[name]; !tried {
+		a.servers[name] = nil // stays if the start fails
+		a.servers[name] = start()
+	}
+	require.NotNil(a.b, a.servers[name], "%s has not started", name)
 	return a.servers[name]
 }
 
@@ -72,9 +125,10 @@ func (a *arena) folder() string {
 }
 
 // startLeat runs a broker as make run does: with an embedded PostgreSQL, and a signing key that turns sealing on.
-func (a *arena) startLeat(program string) *contestant {
+func (a *arena) startLeat(program string, flags ...string) *contestant {
 	b, web, amqp := a.b, a.freeAddress(), a.freeAddress()
 	cmd := exec.Command(program, "serve", "--listen", web, "--amqp", amqp, "--log-level", "error")
+	cmd.Args = append(cmd.Args, flags...)
 	cmd.Dir, cmd.Stderr = a.folder(), os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	// Settings such as LEAT_DATABASE_URL must not lead the load to a database of the user's.
@@ -92,9 +146,24 @@ func (a *arena) startLeat(program string) *contestant {
 	require.Eventually(b, func() bool {
 		_, err := broker.Channels(b.Context())
 		return err == nil
-	}, 3*time.Minute, 100*time.Millisecond, "%s does not start", program)
-	require.FileExists(b, filepath.Join(cmd.Dir, "data", "signing.key"))
-	return &contestant{pid: cmd.Process.Pid, http: broker, amqp: "amqp://guest:guest@" + amqp}
+	}, time.Minute, 100*time.Millisecond, "%s does not start", program)
+	if len(flags) == 0 {
+		require.FileExists(b, filepath.Join(cmd.Dir, "data", "signing.key"))
+	}
+	status, err := broker.Status(b.Context())
+	require.NoError(b, err)
+	require.NotEmpty(b, status.DatabaseURL)
+	return &contestant{pid: cmd.Process.Pid, http: broker, databaseURL: status.DatabaseURL, amqp: "amqp://guest:guest@" + amqp}
+}
+
+// connect opens a session in a broker's embedded PostgreSQL.
+func (a *arena) connect(on *contestant, database string) *pgx.Conn {
+	config, err := pgx.ParseConfig(on.databaseURL)
+	require.NoError(a.b, err)
+	config.Database = database
+	conn, err := pgx.ConnectConfig(a.b.Context(), config)
+	require.NoError(a.b, err)
+	return conn
 }
 
 func (a *arena) freeAddress() string {
@@ -104,10 +173,12 @@ func (a *arena) freeAddress() string {
 	return listener.Addr().String()
 }
 
-// startPostgreSQL runs a server with the settings of the embedded one.
-func (a *arena) startPostgreSQL() *contestant {
+// startPostgreSQL runs a server with the settings of the embedded one, and the given ones.
+func (a *arena) startPostgreSQL(settings map[string]string) *contestant {
 	b := a.b
-	server, err := pgserver.Start(b.Context(), pgserver.Config{DataDir: filepath.Join(a.folder(), "data"), Logger: slog.New(slog.DiscardHandler)})
+	server, err := pgserver.Start(b.Context(), pgserver.Config{
+		DataDir: filepath.Join(a.folder(), "data"), Logger: slog.New(slog.DiscardHandler), Settings: settings,
+	})
 	require.NoError(b, err)
 	b.Cleanup(func() { require.NoError(b, server.Stop(context.Background())) })
 	config, err := pgxpool.ParseConfig(server.URL())
@@ -133,7 +204,9 @@ func (a *arena) settle() {
 	const window = 50 * time.Millisecond
 	var pids []int
 	for _, s := range a.servers {
-		pids = append(pids, s.pid)
+		if s != nil {
+			pids = append(pids, s.pid)
+		}
 	}
 	used := cpuTime(a.b, pids...)
 	for until := time.Now().Add(2 * time.Second); time.Now().Before(until) && wait(a.b.Context(), window); {
@@ -145,7 +218,7 @@ func (a *arena) settle() {
 }
 
 // cpuTime returns what processes and their descendants have used, including those that have ended.
-func cpuTime(b *testing.B, roots ...int) (total time.Duration) {
+func cpuTime(b testing.TB, roots ...int) (total time.Duration) {
 	b.Helper()
 	files, err := filepath.Glob("/proc/[0-9]*/stat")
 	require.NoError(b, err)

@@ -27,7 +27,7 @@ import (
 const (
 	// peerCommitInterval is how often the subscribers of other servers store their position, as Leat does for its own.
 	peerCommitInterval = time.Second
-	// The "append" and "load" workloads start with entityKeys routing keys of entityEvents events each.
+	// The event-sourcing workloads start with entityKeys routing keys of entityEvents events each.
 	entityKeys, entityEvents = 200, 20
 )
 
@@ -68,8 +68,8 @@ func (a *arena) overJetStream(l *load, on *contestant) (remove func()) {
 		require.NoError(a.b, err)
 		consumers <- consumer
 	}
-	l.send = func(_ context.Context, messages []api.Message) error {
-		return publishToJetStream(producer, l.channel, messages)
+	l.send = func(ctx context.Context, messages []api.Message) error {
+		return publishToJetStream(ctx, producer, l.channel, messages)
 	}
 	l.consumer = func(ctx context.Context, connected func()) {
 		var committed time.Time
@@ -94,7 +94,7 @@ func (a *arena) overJetStream(l *load, on *contestant) (remove func()) {
 	}
 }
 
-func publishToJetStream(producer jetstream.JetStream, stream string, messages []api.Message) (err error) {
+func publishToJetStream(ctx context.Context, producer jetstream.JetStream, stream string, messages []api.Message) (err error) {
 	confirms := make([]jetstream.PubAckFuture, len(messages))
 	for i, m := range messages {
 		var headers struct{ Type, Traceparent string }
@@ -111,6 +111,8 @@ func publishToJetStream(producer jetstream.JetStream, stream string, messages []
 	for _, confirm := range confirms {
 		select {
 		case <-confirm.Ok():
+		case <-ctx.Done():
+			return ctx.Err()
 		case err := <-confirm.Err():
 			return err
 		}
@@ -120,7 +122,7 @@ func publishToJetStream(producer jetstream.JetStream, stream string, messages []
 
 // startMessageDB runs a PostgreSQL with an empty message store.
 func (a *arena) startMessageDB() *contestant {
-	on := a.startPostgreSQL()
+	on := a.startPostgreSQL(nil)
 	for _, part := range []string{"schema", "types", "tables", "functions", "indexes"} {
 		files, err := filepath.Glob(filepath.Join(*comparePeers, "message-db", part, "*.sql"))
 		require.NoError(a.b, err)
@@ -170,7 +172,10 @@ func (a *arena) overMessageDB(l *load, on *contestant, workload string) (remove 
 			}
 		}
 	}
-	a.withEntities(l, workload, func(ctx context.Context, key string) (int, error) {
+	a.withEntities(l, workload, func(ctx context.Context, key string, apply func([]byte) error) (int, error) {
+		if apply != nil {
+			return replayMessageDB(ctx, on, key, apply)
+		}
 		read, err := on.pool.Exec(ctx, `select * from get_stream_messages($1)`, "orders-"+key)
 		return int(read.RowsAffected()), err
 	})
@@ -180,21 +185,64 @@ func (a *arena) overMessageDB(l *load, on *contestant, workload string) (remove 
 	}
 }
 
-func eventSourced(workload string) bool {
-	return workload == "load" || strings.HasPrefix(workload, "append")
+// replayMessageDB decodes the columns that Leat's client also decodes.
+func replayMessageDB(ctx context.Context, on *contestant, key string, apply func([]byte) error) (int, error) {
+	var (
+		id, stream, kind  string
+		version, position int64
+		payload, headers  []byte
+		at                time.Time
+	)
+	rows, _ := on.pool.Query(ctx, `select * from get_stream_messages($1)`, "orders-"+key) // ForEachRow returns the error
+	read, err := pgx.ForEachRow(rows, []any{&id, &stream, &kind, &version, &position, &payload, &headers, &at}, func() error { return apply(payload) })
+	return int(read.RowsAffected()), err
 }
 
-// loadOverHTTP returns a function that reads all events of a key, and counts them.
-func loadOverHTTP(broker *client.Client, stream string) func(context.Context, string) (int, error) {
-	return func(ctx context.Context, key string) (int, error) {
+func eventSourced(workload string) bool {
+	kind, _, _ := strings.Cut(workload, "-")
+	return kind == "load" || kind == "append" || kind == "command"
+}
+
+// keyLoader reads all events of a key, and passes their payloads to apply, unless that is nil.
+type keyLoader func(ctx context.Context, key string, apply func(payload []byte) error) (events int, err error)
+
+func loadOverHTTP(broker *client.Client, stream string) keyLoader {
+	return func(ctx context.Context, key string, apply func([]byte) error) (int, error) {
 		page, err := broker.Load(ctx, stream, key)
+		for i := 0; apply != nil && err == nil && i < len(page.Messages); i++ {
+			err = apply(page.Messages[i].Bytes())
+		}
 		return len(page.Messages), err
 	}
 }
 
-// withEntities sets up an event-sourcing workload, and does nothing for others. It fills the stream, then makes the
-// load generator append with an expected version, or load a key's events, instead of publishing.
-func (a *arena) withEntities(l *load, workload string, loadKey func(ctx context.Context, key string) (events int, err error)) {
+// withStoredEntities makes the load generator load keys, which are in a closed partition if old is true. All turns share
+// them, so that the background work that follows their publishing does not count.
+func (a *arena) withStoredEntities(l *load, on *contestant, old bool) {
+	if on.loadKey != nil {
+		l.send = on.loadKey
+		return
+	}
+	a.overHTTP(l, on, "http", "load")
+	a.withEntities(l, "load", loadOverHTTP(on.http, l.channel))
+	ctx, conn := a.b.Context(), a.connect(on, "leat")
+	defer conn.Close(ctx)
+	// The partition before the current one stays active, so two have to end.
+	for closed, began := false, time.Now(); old && !closed; {
+		require.Less(a.b, time.Since(began), turnTimeout, "no partition closes")
+		require.NoError(a.b, l.publishBatch(ctx, []api.Message{{RoutingKey: "other", Payload: []byte("0")}}))
+		for _, sql := range []string{`select leat_core.end_partition('0')`, `select leat.make_partitions()`} {
+			_, err := conn.Exec(ctx, sql)
+			require.NoError(a.b, err)
+		}
+		require.NoError(a.b, conn.QueryRow(ctx, `select exists (select from leat.closed_partitions)`).Scan(&closed))
+	}
+	on.loadKey = l.send
+}
+
+// withEntities sets up an event-sourcing workload, and does nothing for others. It fills the stream. Instead of
+// publishing, the load generator then loads a key's events, appends with an expected version, or for a command does both.
+func (a *arena) withEntities(l *load, workload string, loadKey keyLoader) {
 	if !eventSourced(workload) {
 		return
 	}
@@ -213,9 +261,16 @@ func (a *arena) withEntities(l *load, workload string, loadKey func(ctx context.
 	l.send = func(ctx context.Context, messages []api.Message) error {
 		key := <-free
 		defer func() { free <- key }()
-		if workload == "load" {
-			got, err := loadKey(ctx, strconv.Itoa(key))
+		switch {
+		case strings.HasPrefix(workload, "load"):
+			got, err := loadKey(ctx, strconv.Itoa(key), nil)
 			return expectMessages(entityEvents, got, err)
+		case strings.HasPrefix(workload, "command"):
+			var state string
+			got, err := loadKey(ctx, strconv.Itoa(key), func(payload []byte) error { return json.Unmarshal(payload, &state) })
+			if err := expectMessages(int(versions[key]), got, err); err != nil {
+				return err
+			}
 		}
 		messages[0].RoutingKey, messages[0].ExpectedVersion = strconv.Itoa(key), new(versions[key])
 		versions[key]++
