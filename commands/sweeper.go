@@ -55,7 +55,7 @@ func (s *Sweeper) Run(ctx context.Context) error {
 }
 
 const trimSQL = `-- commands.trim
-select leat_core.trim_streams($1)`
+select leat_core.trim_streams($1::integer)`
 
 // trim removes messages that exceed the retention of their streams, a page at a time.
 func (s *Sweeper) trim(ctx context.Context) (pause time.Duration, err error) {

@@ -54,6 +54,9 @@ func (t *Tasks) RunOrWake(ctx context.Context, name string, wake <-chan struct{}
 		return nil
 	}
 	(&supervise.Task{Name: name, Logger: t.Logger, Wake: wake}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
+		if supervise.SleepIfIdle(ctx, name, wake) {
+			return 0, t.note(task, time.Now(), nil)
+		}
 		began := time.Now()
 		pause, err := run(ctx)
 		if ctx.Err() == nil { // do not record a run that was cancelled

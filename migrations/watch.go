@@ -2,9 +2,12 @@ package migrations
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore/supervise"
 )
 
 // watchInterval is how often a broker checks whether a newer release has upgraded its database.
@@ -25,6 +28,9 @@ func Watch(ctx context.Context, pool *pgxpool.Pool) error {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(watchInterval):
+		}
+		for idle := true; idle; {
+			idle = supervise.SleepIfIdle(ctx, fmt.Sprint("schema ", want.version), nil)
 		}
 		// Errors are ignored here, because the readiness check reports a database outage.
 		var version int64

@@ -21,6 +21,7 @@ import (
 	"leat/api/mirrors"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 	"leat/migrations"
 	"leat/migrations/pgserver"
 	"leat/projections"
@@ -54,8 +55,9 @@ type broker struct {
 	mirrors   *mirrors.Mirrors
 	async     *async.Service
 	server    *http.Server
-	scheme    string             // http or https
-	cancel    context.CancelFunc // cancels all running requests and batches
+	setIdle   func(tasks []string) // tells background tasks that they have no work
+	scheme    string               // http or https
+	cancel    context.CancelFunc   // cancels all running requests and batches
 }
 
 func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, private *pgserver.Server, telemetry *telemetry) *broker {
@@ -171,6 +173,7 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	defer b.cancel()
 	parts, stopParts := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopParts()
+	parts, b.setIdle = supervise.WithIdle(parts, idleTTL)
 	group, failed := errgroup.WithContext(parts)
 	for _, task := range maintenance {
 		group.Go(func() error { return b.tasks.Every(failed, task.every, task.name, task.run) })

@@ -7,6 +7,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 	"leat/projections"
 )
 
@@ -111,6 +112,9 @@ func (d *disk) check(ctx context.Context) error {
 	}
 	low := free < d.minFree(total)
 	if !low {
+		if !d.low && supervise.Idle(ctx, "disk block") { // there is no block to clear
+			return nil
+		}
 		span = 0
 	}
 	if err := d.views.RefusePublishes(ctx, span); err != nil {

@@ -19,6 +19,7 @@ type task struct {
 // database have the same tasks, and do not disturb each other. docs/operations/monitoring.md describes each task.
 func (b *broker) maintenance(config Config) []task {
 	tasks := []task{
+		{"idle check", idleInterval, b.checkIdle},
 		{"partitions", 10 * time.Second, b.store.Maintain},
 		{"restores", time.Second, func(ctx context.Context) error { return b.store.NoticeRestore(ctx, false) }},
 		{"durability", 5 * time.Second, pgsession.FollowDurability(b.pool)},
@@ -57,4 +58,48 @@ func (b *broker) maintenance(config Config) []task {
 		}})
 	}
 	return tasks
+}
+
+const (
+	idleInterval = time.Second // no longer than the interval of any task in idleSQL, so that none finds its work later
+	idleTTL      = idleInterval + 250*time.Millisecond
+)
+
+// idleSQL names the background tasks, or parts of them, that have no work. A condition may be true without need, but must
+// be true whenever its task has work. leat.views_alive comes first, because a rebuild locks it first.
+const idleSQL = `-- server.idle
+select array_agg(t.name)
+from (values
+    ('views', not exists (select from leat.views_alive)),
+    ('disk block', exists (select from leat.views_alive v where v.low_until is not null)),
+    ('streams', exists (
+        select from leat.channels c
+        where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0'))),
+    ('unused queues', exists (select from leat.channels c where c.deleted_at is null and c.delete_after > '0')
+        or exists (select from leat.channels c where c.deleted_at is null and c.durable_stream ? 'expiresAt')),
+    ('consumer registry', exists (select from leat.queue_uses)),
+    -- Look beyond the next check, so that the task can set its timer to the exact time.
+    ('schedules', exists (select from leat.schedules s where s.next_at < (select clock_timestamp() + '3 s'))),
+    ('relays', exists (select from leat.relays)),
+    ('mirrors', exists (select from leat.mirrors)),
+    ('live projections', exists (select from leat.projections p, leat.position_seq s where p.position < s.last_value)),
+    ('building projections', exists (select from leat.projections p where p.state <> 'live')),
+    ('key index', exists (select from leat.wide_runs w where w.channel_id = 0)
+        or exists (select from leat.log_begin b join leat.key_spans k on k.low < b.first_position and k.pruned_at < b.event)
+        or (select s.last_value + 1 from leat.position_seq s)
+            - coalesce((select k.high from leat.key_spans k order by k.low desc limit 1), 1) >= 1024), -- as in leat_core.index_keys
+    -- migrations.Watch is named after the version that it expects.
+    ('schema ' || (select max(v.version_id) from leat.schema_versions v), false)
+) t (name, has_work)
+where not t.has_work`
+
+// checkIdle asks in one statement what many tasks would each ask in a transaction of their own. It reads tables instead
+// of relying on notifications, so it also finds the work that SQL callers and other brokers have made.
+func (b *broker) checkIdle(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the connection may hang without an error
+	defer cancel()
+	var idle []string
+	err := b.pool.QueryRow(ctx, idleSQL).Scan(&idle)
+	b.setIdle(idle)
+	return err
 }

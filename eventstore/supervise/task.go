@@ -95,6 +95,9 @@ func Each[K comparable](ctx context.Context, t *Task, every time.Duration, list 
 	defer workers.Wait()
 	running := map[K]context.CancelFunc{}
 	t.Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
+		if len(running) == 0 && SleepIfIdle(ctx, t.Name, nil) {
+			return 0, nil
+		}
 		items, err := list(ctx)
 		if err != nil {
 			return every, err

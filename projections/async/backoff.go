@@ -1,6 +1,7 @@
 package async
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -19,7 +20,7 @@ var errNothingFetched = errors.New("the log could not be read: no result and no 
 // wait. Watermill would only let it return a fixed time to sleep.
 type backoff struct {
 	runner *runner
-	done   <-chan struct{}
+	ctx    context.Context //nolint:containedctx // HandleError of the interface has no context
 	task   *supervise.Task
 	wait   time.Duration // pause after the last error; zero after a success
 }
@@ -34,10 +35,8 @@ func (c Config) task(name string) *supervise.Task {
 // read too.
 func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time.Duration {
 	r := b.runner
-	select {
-	case <-b.done:
+	if b.ctx.Err() != nil {
 		return 0 // the end of the context has caused the error
-	default:
 	}
 	if r.outcome.problem != nil {
 		err = r.outcome.problem
@@ -53,7 +52,7 @@ func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time
 			b.task.Report(err)
 		}
 		b.wait = b.task.Backoff.Next(b.wait)
-		b.pause(b.wait)
+		supervise.Sleep(b.ctx, b.wait)
 		return 0
 	}
 	b.task.Report(nil)
@@ -75,17 +74,11 @@ func (b *backoff) awaitWork() {
 	timer := time.NewTimer(r.Look)
 	defer timer.Stop()
 	select {
-	case <-b.done:
+	case <-b.ctx.Done():
 	case <-r.wake:
 	case <-timer.C:
-	}
-}
-
-func (b *backoff) pause(d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-b.done:
-	case <-timer.C:
+		for idle := true; idle; {
+			idle = supervise.SleepIfIdle(b.ctx, b.task.Name, r.wake)
+		}
 	}
 }

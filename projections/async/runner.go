@@ -60,7 +60,7 @@ func (r *runner) run(ctx context.Context) error {
 		AckDeadline:    &never, // a deadline would end the transaction while the handler runs
 		SchemaAdapter:  schema{r},
 		OffsetsAdapter: offsets{r},
-		BackoffManager: &backoff{runner: r, done: ctx.Done(), task: r.task(r.state + " projections")},
+		BackoffManager: &backoff{runner: r, ctx: ctx, task: r.task(r.state + " projections")},
 	}, logger)
 	if err != nil {
 		return fmt.Errorf("subscribe projections to the log: %w", err)

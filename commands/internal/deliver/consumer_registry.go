@@ -14,6 +14,7 @@ import (
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // consumerRegistry is the registry of this broker's consumers. Their counts are shared with other brokers in leat.queue_uses.
@@ -308,6 +309,8 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	}
 	if queues, consumers, steady := dl.registry.counts(); !steady {
 		dl.useScan.Reset()
+	} else if queues == 0 && supervise.Idle(ctx, "consumer registry") {
+		return nil
 	} else if !dl.useScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
 		if err := tidyAnd(stmt.OneRow(sameUsesSQL, []any{broker, consumers}, &same)); err != nil || same {
 			dl.registry.checkLongHolds()

@@ -223,6 +223,10 @@ func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 	for _, task := range tasks {
 		require.Contains(t, page, "\n| `"+task.Name+"` |")
 	}
+	// Without a retention to enforce, the task would not call its function.
+	_, err := pool.Exec(t.Context(), `select leat_core.declare_channel('retained', 'stream', 'stream', '{"retention_age": "01:00:00"}', 'test')`)
+	require.NoError(t, err)
+	defer p.Leat("channel", "delete", "retained")
 	failed := regexp.MustCompile(`task streams +failed .*trim_streams\(integer\) does not exist`)
 	for _, c := range []struct {
 		sql   string

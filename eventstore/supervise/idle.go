@@ -1,0 +1,62 @@
+package supervise
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+type idleKey struct{}
+
+// idleReport names the tasks that have no work, until done is closed.
+type idleReport struct {
+	tasks []string
+	done  <-chan struct{}
+	end   context.CancelFunc
+}
+
+// WithIdle lets one check stand in for the polling of many tasks. report tells the tasks that run in the returned
+// context which of them have no work. A report is valid until the next one, and at most for ttl, so tasks poll by
+// themselves again if the check fails or hangs.
+func WithIdle(parent context.Context, ttl time.Duration) (ctx context.Context, report func(idle []string)) {
+	var current atomic.Pointer[idleReport]
+	return context.WithValue(parent, idleKey{}, &current), func(idle []string) {
+		valid, end := context.WithTimeout(parent, ttl)
+		if old := current.Swap(&idleReport{idle, valid.Done(), end}); old != nil {
+			old.end()
+		}
+	}
+}
+
+// Idle reports whether a task is known to have no work. It is false in a context that is not from [WithIdle].
+func Idle(ctx context.Context, task string) bool { return idleUntil(ctx, task) != nil }
+
+// SleepIfIdle returns false at once unless a task is [Idle]. Otherwise it waits until the report is replaced or expires,
+// and returns true. A value on wake, or the end of ctx, makes it return false.
+func SleepIfIdle(ctx context.Context, task string, wake <-chan struct{}) bool {
+	if done := idleUntil(ctx, task); done != nil {
+		select {
+		case <-done:
+			return true
+		case <-wake:
+		case <-ctx.Done():
+		}
+	}
+	return false
+}
+
+func idleUntil(ctx context.Context, task string) <-chan struct{} {
+	current, ok := ctx.Value(idleKey{}).(*atomic.Pointer[idleReport])
+	if !ok {
+		return nil
+	}
+	if r := current.Load(); r != nil && slices.Contains(r.tasks, task) {
+		select {
+		case <-r.done:
+		default:
+			return r.done
+		}
+	}
+	return nil
+}
