@@ -34,10 +34,10 @@ type Sweeper struct {
 	// Wake gets the channels that have new messages to deliver. It may be nil.
 	Wake func(channels ...eventstore.ChannelID)
 
-	alarm         *core.Alarm
-	full          core.Pacer // limits full sweeps, which are slow while any session holds an old snapshot
-	nextFullSweep time.Time  // there is no full sweep before this time
-	last          time.Time  // time of the last successful sweep, by the server's clock
+	alarm          *core.Alarm
+	fullSweepPacer core.Pacer // limits full sweeps, which are slow while any session holds an old snapshot
+	nextFullSweep  time.Time  // there is no full sweep before this time
+	lastSweepAt    time.Time  // time of the last successful sweep, by the server's clock
 }
 
 // Run sweeps until the context ends. While the database is unavailable, it tries again.
@@ -85,8 +85,8 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	defer cancel()
 	var (
 		start    = time.Now()
-		_, full  = s.full.Due(start)
-		since    = pgtype.Timestamptz{Time: s.last.Add(-sweepMargin), Valid: (!full || start.Before(s.nextFullSweep)) && !s.last.IsZero()}
+		_, full  = s.fullSweepPacer.Due(start)
+		since    = pgtype.Timestamptz{Time: s.lastSweepAt.Add(-sweepMargin), Valid: (!full || start.Before(s.nextFullSweep)) && !s.lastSweepAt.IsZero()}
 		channels []eventstore.ChannelID
 		due      pgtype.Interval
 		more     bool
@@ -100,12 +100,12 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	}
 	learn(short)
 	if !since.Valid {
-		s.full.Ran(start)
+		s.fullSweepPacer.Ran(start)
 		if wasted > maxDeadEntries && !more {
 			s.nextFullSweep = start.Add(sweepMargin)
 		}
 	}
-	s.last = now
+	s.lastSweepAt = now
 	if len(channels) > 0 && s.Wake != nil {
 		s.Wake(channels...)
 	}

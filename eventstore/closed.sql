@@ -123,7 +123,7 @@ language sql stable as $$
     select * from leat.events e where (e.position >= low and e.position < high) or e.position < 0
 $$;
 
--- Returns the range of positions that a query plan expects in closed (finished) partitions, but that
+-- Returns the range of positions that a query plan expects in closed partitions, but that
 -- leat.closed_partitions does not list. This is rare: the snapshot is older than the plan, or closed partitions have
 -- been dropped.
 create function leat_core.unlisted_range(active bigint) returns table (low bigint, high bigint)
@@ -131,7 +131,7 @@ language sql stable as $$
     select c.high, active from (select coalesce(max(c.high), 1) as high from leat.closed_partitions c) c where c.high < active
 $$;
 
--- Returns the position ranges of the non-empty closed (finished) log partitions that end after a position. active is
+-- Returns the position ranges of the non-empty closed log partitions that end after a position. active is
 -- where the other partitions begin.
 create function leat_core.closed_ranges(after bigint, active bigint) returns table (low bigint, high bigint, began timestamptz)
 language sql stable as $$
@@ -307,7 +307,7 @@ begin
 end
 $$;
 
--- Returns a stream's events from the closed (no longer written) log partitions, in any order. An event can hold several
+-- Returns a stream's events from the closed log partitions, in any order. An event can hold several
 -- messages, and is included if the offset of its first message is in [first, upto).
 create function leat_core.closed_stream_events(channel integer, first bigint, upto bigint, active bigint) returns setof leat.events
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$

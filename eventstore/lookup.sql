@@ -1,13 +1,13 @@
 -- These functions find events without locking every partition of the log. PostgreSQL locks each partition that it
 -- cannot prune at planning time, and a cached plan cannot prune any by its parameters.
 --
--- So each function has two branches. Active (recent) partitions are selected by a constant lower bound, and are read
--- through the caller's cached plan, because the planner inlines these functions. Closed (finished) partitions are read
+-- So each function has two branches. Active partitions are selected by a constant lower bound, and are read
+-- through the caller's cached plan, because the planner inlines these functions. Closed partitions are read
 -- by the functions in closed.sql. While the log has none, the planner removes that branch.
 --
 -- Arguments must not contain subqueries or volatile calls, which would prevent the inlining.
 
--- Returns the position where the active (recent, not yet closed) partitions begin. The function is declared immutable,
+-- Returns the position where the active partitions begin. The function is declared immutable,
 -- so that the planner turns it into a constant. A stale value is harmless as long as one statement reads both the
 -- active and the closed partitions, because all calls in a plan see the same snapshot.
 create function leat_core.active_from() returns bigint
@@ -17,7 +17,7 @@ begin
 end
 $$;
 
--- Reports whether a position is in an active (recent, not yet closed) partition, as all events of open transactions
+-- Reports whether a position is in an active partition, as all events of open transactions
 -- are. The "or" lets the planner prune the other partitions, without tempting it to scan the primary key.
 create function leat_core.is_active(place bigint) returns boolean
 language sql immutable as $$

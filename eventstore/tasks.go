@@ -55,12 +55,12 @@ func (t *Tasks) RunOrWake(ctx context.Context, name string, wake <-chan struct{}
 	}
 	(&supervise.Task{Name: name, Logger: t.Logger, Wake: wake}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
 		if supervise.SleepIfIdle(ctx, name, wake) {
-			return 0, t.note(task, time.Now(), nil)
+			return 0, t.recordResult(task, time.Now(), nil)
 		}
 		began := time.Now()
 		pause, err := run(ctx)
 		if ctx.Err() == nil { // do not record a run that was cancelled
-			err = t.note(task, began, FromPg(err))
+			err = t.recordResult(task, began, FromPg(err))
 		}
 		return pause, err
 	})
@@ -72,9 +72,9 @@ func (t *Tasks) Every(ctx context.Context, pause time.Duration, name string, run
 	return t.Run(ctx, name, func(ctx context.Context) (time.Duration, error) { return pause, run(ctx) })
 }
 
-// note records a run's result, and returns the error if the task counts as failing. A ViewsRebuilding error does not
+// recordResult records a run's result, and returns the error if the task counts as failing. A ViewsRebuilding error does not
 // count, because the rebuild of the queue views is logged separately.
-func (t *Tasks) note(task *Task, began time.Time, err error) error {
+func (t *Tasks) recordResult(task *Task, began time.Time, err error) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()

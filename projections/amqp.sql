@@ -105,7 +105,7 @@ $$;
 
 -- Reports whether a value from the amqp-values header, which keeps the original form of values such as byte strings,
 -- can be another encoding of the given header value. It mirrors isEncodingOf in package matching.
-create function leat_core.stands_for(other jsonb, header jsonb) returns boolean
+create function leat_core.is_encoding_of(other jsonb, header jsonb) returns boolean
 language sql stable as $$
     select jsonb_typeof(header) = 'string' and (jsonb_typeof(other) <> 'string'
         or header #>> '{}' = replace(encode(convert_to(other #>> '{}', 'UTF8'), 'base64'), chr(10), '')

@@ -86,7 +86,7 @@ language sql as $$
         + leat_core.dead_entries('leat.runs_returned') + leat_core.dead_entries('leat.lanes_ready') + leat_core.dead_entries('leat.lanes_returned')
 $$;
 
-create function leat_core.sweep_waste() returns bigint
+create function leat_core.sweep_dead_entries() returns bigint
 language sql as $$
     select leat_core.dead_entries('leat.runs_due') + leat_core.dead_entries('leat.runs_expires') + leat_core.dead_entries('leat.runs_died')
         + leat_core.dead_entries('leat.lanes_due')

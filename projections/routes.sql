@@ -216,7 +216,7 @@ begin
                           -- try the header amqp-values, which holds the original form of values such as byte strings.
                           when (select c.amqp is not null from leat.channels c where c.id = h.channel)
                               then (p.value = h.headers -> p.key
-                                  or p.value = h.headers -> 'amqp-values' -> p.key and leat_core.stands_for(p.value, h.headers -> p.key)) is true
+                                  or p.value = h.headers -> 'amqp-values' -> p.key and leat_core.is_encoding_of(p.value, h.headers -> p.key)) is true
                           else h.headers @> jsonb_build_object(p.key, p.value)
                           end)
                 offset 0

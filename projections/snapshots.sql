@@ -109,7 +109,7 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
 $$;
 
 -- Returns the ascending ids above "after" of the messages that were published or copied to some queues in a span, and not
--- acked in it. An ack is final, so the other arrivals leave no trace in a snapshot. Returns null if fewer than a quarter
+-- acked in it. An ack is final, so the other arrivals leave no trace in a snapshot. Returns null if at most a quarter
 -- were acked, because leaving them out would save less than it costs.
 -- kinds: arrives - message.published + message.acked
 create function leat_core.unacked_arrivals(after bigint, upto bigint, channels integer[], published bigint[]) returns bigint[]

@@ -22,7 +22,7 @@ declare
     now_    timestamptz := clock_timestamp();
     low     timestamptz := coalesce(since, '-infinity');
     high    timestamptz := coalesce(now_ + ahead, 'infinity');
-    before  bigint := leat_core.sweep_waste();
+    before  bigint := leat_core.sweep_dead_entries();
     n       integer;
 begin
     perform leat_core.need_read_committed('leat.sweep');
@@ -58,7 +58,7 @@ begin
         perform leat_core.fence();
         perform nextval('leat.position_seq');
     end if;
-    wasted := leat_core.sweep_waste() - before;
+    wasted := leat_core.sweep_dead_entries() - before;
 end
 $$;
 

@@ -115,11 +115,11 @@ left join lateral leat_core.event(p.routed) r on true
 order by p.up`
 
 func (l liveLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error) {
-	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, []int64{int64(id)}, steps, maxCopySearchPositions, maxCopySearchEvents)
+	return queryWithGenericPlan(ctx, l.q.pool, scanBeginning, beginningsSQL, []int64{int64(id)}, steps, maxCopySearchPositions, maxCopySearchEvents)
 }
 
 func (l liveLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error) {
-	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, int64s(ids), 0, maxCopySearchPositions, maxCopySearchEvents)
+	return queryWithGenericPlan(ctx, l.q.pool, scanBeginning, beginningsSQL, int64s(ids), 0, maxCopySearchPositions, maxCopySearchEvents)
 }
 
 // ancestry returns a message, the message it was copied from, and so on, up to the origin or the given number of steps.
@@ -159,8 +159,8 @@ select set_config('plan_cache_mode', 'force_generic_plan', true)`
 const customPlanSQL = `-- queries.ownPlan
 select set_config('plan_cache_mode', 'force_custom_plan', true)`
 
-// plannedOnce runs a query with a cached generic plan, and collects its rows.
-func plannedOnce[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
+// queryWithGenericPlan runs a query with a cached generic plan, and collects its rows.
+func queryWithGenericPlan[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	batch := &pgx.Batch{}
 	batch.Queue(genericPlanSQL)
 	return queryInBatch(ctx, db, batch, scan, sql, args...)

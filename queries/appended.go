@@ -49,6 +49,6 @@ func (q *Queries) Appended(ctx context.Context, stream, key, id string) ([]Appen
 	if err := errors.Join(checkText("key", key), checkText("dedupId", id)); err != nil {
 		return nil, err
 	}
-	found, err := plannedOnce(ctx, q.pool, pgx.RowToStructByPos[Appended], appendedSQL, stream, key, id)
+	found, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Appended], appendedSQL, stream, key, id)
 	return found, wrap(err, "look up a dedup ID in stream %q", stream)
 }

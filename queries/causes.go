@@ -54,7 +54,7 @@ limit $2`
 // with a scan of newer events. complete is false if the projection lags too far to scan them all.
 func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete bool, err error) {
 	recent := map[eventstore.MessageID][]eventstore.MessageID{}
-	_, err = plannedOnce(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
+	_, err = queryWithGenericPlan(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
 		var causes, effects []eventstore.MessageID
 		err = row.Scan(&causes, &effects, &complete)
 		for i, effect := range effects {
@@ -63,7 +63,7 @@ func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete b
 		return none, err
 	}, recentCausesSQL, recentEvents)
 	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
-		effects, err := plannedOnce(ctx, l.q.pool, pgx.RowTo[eventstore.MessageID], causedSQL, int64s(causes), limit)
+		effects, err := queryWithGenericPlan(ctx, l.q.pool, pgx.RowTo[eventstore.MessageID], causedSQL, int64s(causes), limit)
 		for _, id := range causes {
 			effects = append(effects, recent[id]...)
 		}

@@ -139,7 +139,7 @@ func (l liveLog) familyEvents(ctx context.Context, list []beginning, limit int) 
 		return nil, err
 	}
 	ids, channels, _ := messageParameters(list)
-	return plannedOnce(ctx, l.q.pool, scanFamilyEvent, familyEventsSQL,
+	return queryWithGenericPlan(ctx, l.q.pool, scanFamilyEvent, familyEventsSQL,
 		ids, channels, unsettled, int64s(deaths), max(minScanPerMessage, maxCopyScanEvents/len(list)), limit)
 }
 
@@ -273,7 +273,7 @@ func (l liveLog) copies(ctx context.Context, routes []route, known []eventstore.
 	for i, r := range routes {
 		parents[i], routed[i] = int64(r.parent), int64(r.routed)
 	}
-	return plannedOnce(ctx, l.q.pool, scanBeginning, copiesSQL, parents, routed, int64s(known), after, limit)
+	return queryWithGenericPlan(ctx, l.q.pool, scanBeginning, copiesSQL, parents, routed, int64s(known), after, limit)
 }
 
 // copies returns the members' copies that are not yet in the family, up to its size limit. A member gets a cursor if

@@ -38,7 +38,7 @@ func (l liveLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, err
 	for i := range list {
 		origins[i], positions[i] = int64(list[i].Origin), int64(list[i].Position)
 	}
-	return plannedOnce(ctx, l.q.pool, pgx.RowToStructByPos[excerpt], excerptsSQL, origins, positions, previewBytes+1)
+	return queryWithGenericPlan(ctx, l.q.pool, pgx.RowToStructByPos[excerpt], excerptsSQL, origins, positions, previewBytes+1)
 }
 
 func (a *archivedLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {

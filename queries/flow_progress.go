@@ -215,7 +215,7 @@ func (q *Queries) findObstacles(ctx context.Context, steps []FlowStep, ready map
 		indexes, channels = append(indexes, int32(i)), append(channels, int32(b.ChannelID))
 		keys, ids = append(keys, b.RoutingKey), append(ids, int64(b.ID))
 	}
-	_, err := plannedOnce(ctx, q.pool, func(row pgx.CollectableRow) (i int, err error) {
+	_, err := queryWithGenericPlan(ctx, q.pool, func(row pgx.CollectableRow) (i int, err error) {
 		var found FlowStep
 		if err = row.Scan(&i, &found.Paused, &found.Behind, &found.BehindUntil); err == nil {
 			steps[i].Paused, steps[i].Behind, steps[i].BehindUntil = found.Paused, found.Behind, found.BehindUntil
@@ -258,7 +258,7 @@ func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowSt
 	for i, b := range list {
 		channels[i], offsets[i], positions[i] = int32(b.ChannelID), int64(*b.Offset), int64(b.Position)
 	}
-	return plannedOnce(ctx, q.pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
+	return queryWithGenericPlan(ctx, q.pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
 		var (
 			n      int
 			parked bool

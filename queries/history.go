@@ -272,7 +272,7 @@ func (l liveLog) history(ctx context.Context, b *beginning, after cursor, limit 
 	if err != nil {
 		return nil, err
 	}
-	return plannedOnce(ctx, l.q.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.isOutsideQueue(), limit)
+	return queryWithGenericPlan(ctx, l.q.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.isOutsideQueue(), limit)
 }
 
 // eachEvent visits the whole history of a message, page by page.

@@ -100,7 +100,7 @@ func (q *Queries) points(ctx context.Context, sql, stream string, args ...any) (
 	if checkText("stream", stream) != nil {
 		return nil, eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", stream)
 	}
-	points, err := plannedOnce(ctx, q.pool, scanPoint, sql, append([]any{stream}, args...)...)
+	points, err := queryWithGenericPlan(ctx, q.pool, scanPoint, sql, append([]any{stream}, args...)...)
 	if err == nil && len(points) == 0 {
 		_, err = findStream(ctx, q.pool, stream, eventstore.Start{}) // reports a missing stream
 	}

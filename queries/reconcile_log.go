@@ -254,7 +254,7 @@ const entriesPerLookup = 8
 func (l *liveEffectLog) indexedClaims(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []claim, err error) {
 	var causes, effects idList
 	read := func(sql string, args ...any) error {
-		_, err := plannedOnce(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
+		_, err := queryWithGenericPlan(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
 			return none, row.Scan(&causes, &effects)
 		}, sql, append([]any{l.generation, l.low, min(l.indexed, l.high)}, args...)...)
 		return err

@@ -98,13 +98,13 @@ func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s stream, pattern
 				m.Headers = json.RawMessage("{}")
 			}
 		}
-		p.take(read.Messages, pattern, limit)
+		p.addMatching(read.Messages, pattern, limit)
 	}
 	return nil
 }
 
-// take adds messages that match the pattern, up to the limit.
-func (p *StreamPage) take(messages []*eventstore.StreamMessage, pattern eventstore.Pattern, limit int) {
+// addMatching adds messages that match the pattern, up to the limit.
+func (p *StreamPage) addMatching(messages []*eventstore.StreamMessage, pattern eventstore.Pattern, limit int) {
 	for _, m := range messages {
 		if len(p.Messages) == limit {
 			return

@@ -61,7 +61,7 @@ from leat_core.event($1) e
 left join leat.channels c on c.id = e.channel_id`
 
 func (r *recentLog) event(ctx context.Context, p eventstore.Position) (*Event, error) {
-	found, err := plannedOnce(ctx, r.live.q.pool, scanEvent, eventAtSQL, p)
+	found, err := queryWithGenericPlan(ctx, r.live.q.pool, scanEvent, eventAtSQL, p)
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}

@@ -170,7 +170,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 		head.Message = last.message(head.RoutingKey)
 		return head, err
 	}
-	keys, err = plannedOnce(ctx, q.pool, scan, keysSQL, stream, from.text, limit, pageBytes)
+	keys, err = queryWithGenericPlan(ctx, q.pool, scan, keysSQL, stream, from.text, limit, pageBytes)
 	if following != nil {
 		next = keysetCursor{text: *following}.cursor(keysPrefix)
 	}

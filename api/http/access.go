@@ -67,9 +67,9 @@ func (s *server) allow(c *call, need access.Right, channels ...string) error {
 	return nil
 }
 
-// allowFound checks the caller's rights on channels that were looked up, not named in the request. The error omits
+// allowResolvedChannels checks the caller's rights on channels that were looked up, not named in the request. The error omits
 // their names, so that the caller cannot learn them by trying ids.
-func (s *server) allowFound(c *call, need access.Right, channels ...string) error {
+func (s *server) allowResolvedChannels(c *call, need access.Right, channels ...string) error {
 	err := s.allow(c, need, channels...)
 	if errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
 		return eventstore.NewError(api.Forbidden, "The user %s needs the right %s on another channel; the access.denied event in the log names it.",

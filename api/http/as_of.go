@@ -17,7 +17,7 @@ func asOfParameter() parameter {
 		" of the response has the position. The response takes longer, because the broker computes it from the log")
 }
 
-const asOfAbout = "With asOf, you get what this query would have returned at that moment, for the channel that had the name then. " +
+const asOfDescription = "With asOf, you get what this query would have returned at that moment, for the channel that had the name then. " +
 	"A message that was due counts as ready. A lease that had ended is still there if the broker had not noticed its end yet. " +
 	"A moment in the future is refused as position_ahead. If an open transaction may still publish before the moment, " +
 	"the response waits for it. After 5 seconds it is busy, and names the session."

@@ -15,7 +15,7 @@ import (
 // causeGuard returns the AllowCause callback of a publish. It gives the same error for a forbidden message and an
 // unknown one, so that the caller learns nothing by probing ids.
 func (s *server) causeGuard(c *call, messages []commands.Message) func(channel string) error {
-	if !slices.ContainsFunc(messages, func(m commands.Message) bool { return len(m.CausedBy) > 0 }) || s.may(c, access.NameCause, "") {
+	if !slices.ContainsFunc(messages, func(m commands.Message) bool { return len(m.CausedBy) > 0 }) || s.hasRight(c, access.NameCause, "") {
 		return nil
 	}
 	return func(channel string) error {
@@ -31,7 +31,7 @@ var getFlowDoc = operation{
 	id: "getFlow", summary: "Get the flow of a message: what caused it and what it caused, through copies too",
 	description: "Pages go outward: first the message, then its ancestors, its descendants, and other relatives, each from near to far. " +
 		"Messages of channels that the user may not read are left out.",
-	query: paging(query[string]("scope",
+	query: withPagingParameters(query[string]("scope",
 		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them"),
 		query[string]("wait", "wait up to this long, at most 30s, until the message and its descendants are finished or one has failed, whatever the scope; the response has the outcome")),
 	responses: ok[api.Flow]("A page of the flow."),
@@ -54,9 +54,9 @@ func (s *server) getFlow(c *call) error {
 			return err
 		}
 	}
-	filter.Allow = func(channel string) error { return s.allowFound(c, access.Read, channel) }
-	if !s.may(c, access.Read, "") {
-		filter.Visible = func(channel string) bool { return s.may(c, access.Read, channel) }
+	filter.Allow = func(channel string) error { return s.allowResolvedChannels(c, access.Read, channel) }
+	if !s.hasRight(c, access.Read, "") {
+		filter.Visible = func(channel string) bool { return s.hasRight(c, access.Read, channel) }
 	}
 	flow, err := s.Queries.Flow(c.ctx(), id, filter)
 	if err != nil {

@@ -12,9 +12,9 @@ import (
 
 var listChannelsDoc = operation{
 	id: "listChannels", cacheable: true, summary: "List channels by name, with counts",
-	description: asOfAbout + " Such a response has no streams, because a stream keeps its own history." +
+	description: asOfDescription + " Such a response has no streams, because a stream keeps its own history." +
 		" Any of the other parameters paginates the response. A page takes no asOf, and its order may change before the next page.",
-	query: paging(
+	query: withPagingParameters(
 		asOfParameter(),
 		query[string]("search", "only channels with this text in their name, in any case"),
 		query[string]("kind", "only channels of this kind: queue, stream or exchange"),
@@ -106,7 +106,7 @@ func (s *server) declareChannel(c *call) error {
 }
 
 var getChannelDoc = operation{
-	id: "getChannel", cacheable: true, summary: "Get a channel, with counts", description: asOfAbout,
+	id: "getChannel", cacheable: true, summary: "Get a channel, with counts", description: asOfDescription,
 	query:     []parameter{asOfParameter()},
 	responses: ok[api.Channel]("The channel."),
 }

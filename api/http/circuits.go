@@ -11,8 +11,8 @@ import (
 
 var listCircuitsDoc = operation{
 	id: "listCircuits", cacheable: true, summary: "List circuit breakers that are not closed, by queue and routing key",
-	description: asOfAbout + " A circuit that was closing at that moment is shown as open or half open.",
-	query: paging(
+	description: asOfDescription + " A circuit that was closing at that moment is shown as open or half open.",
+	query: withPagingParameters(
 		asOfParameter(),
 		query[string]("channel", "only circuits of this queue"),
 		query[string]("routingKey", "only circuits of this key"),

@@ -57,7 +57,7 @@ func (s *server) consume(c *call) error {
 		Exclusive: q.flag("exclusive", false), Single: q.flag("single", false), Priority: int(q.number("priority")),
 	}
 	if q.has("prefetch") {
-		request.Prefetch = int(q.upTo("prefetch", 65_535))
+		request.Prefetch = int(q.numberUpTo("prefetch", 65_535))
 	}
 	if q.err != nil {
 		return q.err

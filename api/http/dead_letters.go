@@ -92,8 +92,8 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 }
 
 var listDeadLettersDoc = operation{
-	id: "listDeadLetters", summary: "List the dead letters of a queue, by message id", description: asOfAbout, readsMessages: true,
-	query:     paging(deadLetterParameters(asOfParameter(), payloadParameter, payloadLimitParameter)...),
+	id: "listDeadLetters", summary: "List the dead letters of a queue, by message id", description: asOfDescription, readsMessages: true,
+	query:     withPagingParameters(deadLetterParameters(asOfParameter(), payloadParameter, payloadLimitParameter)...),
 	responses: ok[api.DeadLetterPage]("A page of dead letters."),
 }
 

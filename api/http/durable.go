@@ -21,9 +21,9 @@ func (s *server) durableRoutes() []route {
 	}
 	routes := []route{
 		of(put, access.Configure, operation{}),
-		of(post, access.Publish, operation{hot: true}),
-		of(get, access.Consume|access.Read, operation{id: "readDurableStream", hot: true, readsMessages: true}),
-		of(http.MethodHead, access.Consume|access.Read, operation{hot: true}),
+		of(post, access.Publish, operation{highTraffic: true}),
+		of(get, access.Consume|access.Read, operation{id: "readDurableStream", highTraffic: true, readsMessages: true}),
+		of(http.MethodHead, access.Consume|access.Read, operation{highTraffic: true}),
 		of(remove, access.Configure, operation{}),
 		of(http.MethodOptions, access.Everyone, operation{}),
 	}

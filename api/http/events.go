@@ -19,7 +19,7 @@ var listEventsDoc = operation{
 		"A position or a cursor that the log has not reached is refused as position_ahead.\n\n" +
 		"In NDJSON, an empty line shows that the broker still searches. If the response ends early, its last line is {\"error\": Problem}: " +
 		"continue after the last position that came. In Server-Sent Events, the position is the id, and the response always follows new events.",
-	query: paging(
+	query: withPagingParameters(
 		query[int64]("from", "first position"),
 		query[int64]("to", "last position"),
 		query[string]("since", "only events at this time or later (RFC 3339)"),

@@ -23,7 +23,7 @@ const (
 func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 	ctx, release := s.open.context(c.ctx(), func() {})
 	defer release()
-	allow := func(channel string) error { return s.allowFound(c, access.Read, channel) }
+	allow := func(channel string) error { return s.allowResolvedChannels(c, access.Read, channel) }
 	backoff := supervise.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}
 	for deadline, pause := time.Now().Add(wait), time.Duration(0); ; {
 		began := time.Now()
@@ -64,7 +64,7 @@ func (s *server) flowOutcome(c *call, progress queries.FlowProgress, flow *api.F
 		for _, step := range progress.Steps {
 			switch {
 			case step.Status != status:
-			case !s.may(c, access.Read, step.Channel):
+			case !s.hasRight(c, access.Read, step.Channel):
 				hidden[status] = true
 			case len(flow.Unfinished) < maxUnfinished:
 				flow.Unfinished = append(flow.Unfinished, flowStepOf(step))

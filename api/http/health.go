@@ -9,7 +9,7 @@ import (
 
 func healthDoc(id string) operation {
 	return operation{
-		id: id, summary: "Check liveness", hot: true,
+		id: id, summary: "Check liveness", highTraffic: true,
 		responses: ok[api.Readiness]("The process is alive."),
 	}
 }
@@ -19,7 +19,7 @@ func (s *server) live(c *call) error {
 }
 
 var readyDoc = operation{
-	id: "readyz", summary: "Check readiness; fails while the database is unavailable, its disk is full, or the queue views are rebuilt", hot: true,
+	id: "readyz", summary: "Check readiness; fails while the database is unavailable, its disk is full, or the queue views are rebuilt", highTraffic: true,
 	query: []parameter{
 		query[bool]("verbose", "list all checks; default false"),
 		query[bool]("views", "require the queue views; with false, the broker stays ready during a rebuild, when it can still publish and stream; default true"),

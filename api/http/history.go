@@ -10,7 +10,7 @@ import (
 
 var getHistoryDoc = operation{
 	id: "getHistory", summary: "List a message's events in order, with its lineage",
-	query:     paging(query[bool]("lineage", "whether the first page also has the family of the message; default true")),
+	query:     withPagingParameters(query[bool]("lineage", "whether the first page also has the family of the message; default true")),
 	responses: ok[api.History]("A page of the message's history."),
 }
 

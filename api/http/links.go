@@ -49,7 +49,7 @@ func notNull(raw []byte) []byte {
 
 var listLinksDoc = operation{
 	id: "listLinks", cacheable: true, summary: "List links in the order of their ids",
-	query: paging(
+	query: withPagingParameters(
 		query[string]("source", "only links that lead from this channel"),
 		query[string]("target", "only links that lead to this channel")),
 	responses: ok[api.LinkPage]("A page of links."),
@@ -151,7 +151,7 @@ func (s *server) linkFor(c *call, need access.Right) (queries.Link, error) {
 	if err != nil {
 		return link, err
 	}
-	return link, s.allowFound(c, need, link.Source, link.Target)
+	return link, s.allowResolvedChannels(c, need, link.Source, link.Target)
 }
 
 // linkID reads the {id} of the path. For text that is not an id, the error is link_not_found.

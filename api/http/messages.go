@@ -14,8 +14,8 @@ import (
 )
 
 var peekDoc = operation{
-	id: "peekMessages", summary: "List the messages of a queue by message id, without consuming them", description: asOfAbout, readsMessages: true,
-	query: paging(
+	id: "peekMessages", summary: "List the messages of a queue by message id, without consuming them", description: asOfDescription, readsMessages: true,
+	query: withPagingParameters(
 		asOfParameter(),
 		query[string]("state", "only messages in this state: ready, delayed, inFlight or dead; default: all"),
 		query[string]("routingKey", "only messages with this routing key"),
@@ -125,7 +125,7 @@ func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) 
 }
 
 var getMessageDoc = operation{
-	id: "getMessage", summary: "Get a message and its state, even after it has left its queue", description: asOfAbout,
+	id: "getMessage", summary: "Get a message and its state, even after it has left its queue", description: asOfDescription,
 	query:     []parameter{asOfParameter(), payloadParameter},
 	responses: ok[api.StoredMessage]("The message."),
 }
@@ -161,7 +161,7 @@ func (s *server) getMessage(c *call) error {
 // allowRead checks that the caller may read the channels of a message, and records the read in the log for those that
 // are audited.
 func (s *server) allowRead(c *call, id eventstore.MessageID, channels ...string) error {
-	if err := s.allowFound(c, access.Read, channels...); err != nil {
+	if err := s.allowResolvedChannels(c, access.Read, channels...); err != nil {
 		return err
 	}
 	return s.noteRead(c, id, channels...)
@@ -220,7 +220,7 @@ var (
 
 // payload returns how many bytes of each payload the response has.
 func (v *queryValues) payload() int {
-	switch most := int(v.upTo("payloadLimit", queries.WholePayload)); {
+	switch most := int(v.numberUpTo("payloadLimit", queries.WholePayload)); {
 	case !v.flag("payload", true):
 		return 0
 	case most > 0:

@@ -14,7 +14,7 @@ import (
 )
 
 var metricsDoc = operation{
-	id: "getMetrics", summary: "Get Prometheus metrics", hot: true,
+	id: "getMetrics", summary: "Get Prometheus metrics", highTraffic: true,
 	responses: []response{{http.StatusOK, "The metrics, in a text format of Prometheus.", nil, "text/plain"}},
 }
 

@@ -17,9 +17,9 @@ import (
 
 // requestInfo holds the access log fields of a request. The request's context carries it.
 type requestInfo struct {
-	id   string
-	hot  bool   // a high-traffic route, logged at debug level
-	user string // "" without credentials
+	id          string
+	highTraffic bool   // a high-traffic route, logged at debug level
+	user        string // "" without credentials
 
 	// The matched route, which unlike the request has bounded cardinality. Both are "" if no route matches.
 	method, route string
@@ -176,7 +176,7 @@ func (w *recorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 // levelOf returns the log level of a request: debug for hot routes and for requests that only read,
 // and info for requests that change something.
 func levelOf(r *http.Request) slog.Level {
-	if infoOf(r).hot || r.Method == http.MethodGet || r.Method == http.MethodHead {
+	if infoOf(r).highTraffic || r.Method == http.MethodGet || r.Method == http.MethodHead {
 		return slog.LevelDebug
 	}
 	return slog.LevelInfo

@@ -29,7 +29,7 @@ func (s *server) getOverview(c *call) error {
 		return state.Rebuilding
 	}
 	overview := api.Overview{At: state.Status.Now.UTC()}
-	if s.may(c, access.Read, "") {
+	if s.hasRight(c, access.Read, "") {
 		state.Tasks = s.Tasks.List()
 		if state.Disk, err = s.Disk(c.ctx()); err != nil {
 			return err
@@ -37,8 +37,8 @@ func (s *server) getOverview(c *call) error {
 	} else {
 		state = &alerts.State{
 			Status: queries.Status{Now: state.Status.Now},
-			Queues: slices.DeleteFunc(state.Queues, func(b queries.Backlog) bool { return !s.may(c, access.OnChannel, b.Queue) }),
-			Points: slices.DeleteFunc(state.Points, func(p eventstore.Point) bool { return !s.may(c, access.Consume|access.Read, p.Stream) }),
+			Queues: slices.DeleteFunc(state.Queues, func(b queries.Backlog) bool { return !s.hasRight(c, access.OnChannel, b.Queue) }),
+			Points: slices.DeleteFunc(state.Points, func(p eventstore.Point) bool { return !s.hasRight(c, access.Consume|access.Read, p.Stream) }),
 		}
 	}
 	overview.Alerts, overview.Queues = state.Firing(""), len(state.Queues)

@@ -11,7 +11,7 @@ import (
 )
 
 var pollDoc = operation{
-	id: "poll", summary: "Poll a queue and lease its messages, with optional long polling", hot: true,
+	id: "poll", summary: "Poll a queue and lease its messages, with optional long polling", highTraffic: true,
 	bodies:    optionalJSONBody[api.PollRequest](),
 	responses: ok[api.PollResult]("The messages. The list is empty if no message came in time."),
 }

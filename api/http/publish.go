@@ -20,7 +20,7 @@ import (
 )
 
 var publishDoc = operation{
-	id: "publish", summary: "Publish messages atomically; with partial=true, all valid ones", hot: true,
+	id: "publish", summary: "Publish messages atomically; with partial=true, all valid ones", highTraffic: true,
 	query: append([]parameter{
 		query[bool]("partial", "store the valid messages even if others are rejected, and return a result for each; default false"),
 	}, rawQuery...),
@@ -274,15 +274,15 @@ func (p *publishBody) reindex(err error) error {
 		return err
 	}
 	moved := *e
-	moved.Index = p.place(e.Index)
+	moved.Index = p.originalIndex(e.Index)
 	moved.Errors = slices.Clone(e.Errors)
 	for i := range moved.Errors {
-		moved.Errors[i].Index = p.place(moved.Errors[i].Index)
+		moved.Errors[i].Index = p.originalIndex(moved.Errors[i].Index)
 	}
 	return &moved
 }
 
-func (p *publishBody) place(index int) int {
+func (p *publishBody) originalIndex(index int) int {
 	if index < 0 || index >= len(p.indexes) {
 		return index
 	}

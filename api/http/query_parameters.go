@@ -121,8 +121,8 @@ func (v *queryValues) number(name string) int64 {
 	return n
 }
 
-// upTo returns a number from 1 to most, or 0 if the request has none.
-func (v *queryValues) upTo(name string, most int64) int64 {
+// numberUpTo returns a number from 1 to most, or 0 if the request has none.
+func (v *queryValues) numberUpTo(name string, most int64) int64 {
 	n := v.number(name)
 	if v.has(name) && (n < 1 || n > most) {
 		v.addError(name, "must be from 1 to %d", most)
@@ -145,7 +145,7 @@ func (v *queryValues) duration(name string) time.Duration {
 	return d
 }
 
-func (v *queryValues) limit(most int64) int { return int(v.upTo("limit", most)) }
+func (v *queryValues) limit(most int64) int { return int(v.numberUpTo("limit", most)) }
 
 // position returns a position greater than 0, or 0 if the request has none.
 func (v *queryValues) position(name string) eventstore.Position {

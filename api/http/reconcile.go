@@ -32,7 +32,7 @@ func (s *server) reconcile(c *call) error {
 		Source: wire.Source, Target: wire.Target, From: wire.From, To: wire.To,
 		Since: *cmp.Or(wire.Since, new(time.Time)), Until: *cmp.Or(wire.Until, new(time.Time)),
 		Match: wire.Match, Within: (*time.Duration)(wire.Within), AtLeastOne: wire.AtLeastOne, Cursor: cursor,
-		MayRead: func(channel string) bool { return s.may(c, access.Read, channel) },
+		MayRead: func(channel string) bool { return s.hasRight(c, access.Read, channel) },
 	}
 	switch {
 	case wire.Direct && len(wire.Via) > 0:

@@ -120,7 +120,7 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 		err = cmp.Or(counting.Wait(), err)
 		var hidden int64
 		for _, channel := range slices.Sorted(maps.Keys(effects.ByChannel)) {
-			if s.may(c, access.Read, channel) {
+			if s.hasRight(c, access.Read, channel) {
 				preview.Effects = append(preview.Effects, api.ChannelEffects{Channel: channel, Messages: effects.ByChannel[channel]})
 			} else {
 				hidden += effects.ByChannel[channel]
@@ -147,7 +147,7 @@ var resumeRepublishDoc = operation{
 func (s *server) resumeRepublish(c *call) error {
 	republish, err := s.findRepublish(c)
 	if err == nil {
-		err = s.allowRepublish(c, s.allowFound, republish.Source, republish.Target)
+		err = s.allowRepublish(c, s.allowResolvedChannels, republish.Source, republish.Target)
 	}
 	if err != nil {
 		return err
@@ -159,7 +159,7 @@ func (s *server) resumeRepublish(c *call) error {
 
 var listRepublishesDoc = operation{
 	id: "listRepublishes", cacheable: true, summary: "List republishes, the newest first",
-	query:     paging(),
+	query:     withPagingParameters(),
 	responses: ok[api.RepublishPage]("A page of republishes."),
 }
 
@@ -196,10 +196,10 @@ var getRepublishDoc = operation{
 func (s *server) getRepublish(c *call) error {
 	republish, err := s.findRepublish(c)
 	if err == nil {
-		err = s.allowFound(c, access.Read, republish.Source)
+		err = s.allowResolvedChannels(c, access.Read, republish.Source)
 	}
 	if err == nil {
-		err = s.allowFound(c, access.OnChannel, republish.Target)
+		err = s.allowResolvedChannels(c, access.OnChannel, republish.Target)
 	}
 	if err != nil {
 		return err

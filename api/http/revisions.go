@@ -12,7 +12,7 @@ var configurationHistoryDoc = operation{
 	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first",
 	description: "Only administrators see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
 		"and sees the changes of that channel itself.",
-	query: paging(
+	query: withPagingParameters(
 		query[string]("channel", "only channels of this name, with their links, relays, mirrors and schedules"),
 		query[string]("kind", "only this kind: channel, link, relay, mirror, schedule, user, vhost, token or config"),
 		query[string]("actor", "only changes by this user or client"),

@@ -28,7 +28,7 @@ type operation struct {
 	id            string
 	summary       string
 	description   string // further text after the summary
-	hot           bool   // requests are logged at debug level
+	highTraffic   bool   // requests are logged at debug level
 	readsMessages bool   // the route returns messages without consuming them, and leaves the audit to server.admit
 	safe          bool   // the request changes nothing, although its method is POST
 	cacheable     bool   // responses depend only on the user's rights, and may be cached (server.serveCached)
@@ -90,8 +90,8 @@ const (
 	sseType    = "text/event-stream"
 )
 
-// paging adds the parameters that all paged lists have.
-func paging(more ...parameter) []parameter {
+// withPagingParameters adds the parameters that all paged lists have.
+func withPagingParameters(more ...parameter) []parameter {
 	return append(more,
 		query[string]("cursor", "nextCursor of the page before"),
 		query[int]("limit", "maximum number of items in the page, 1 to 1000; default 100"))

@@ -122,7 +122,7 @@ func (s *server) runSchedule(c *call) error {
 func (s *server) scheduleFor(c *call, need access.Right) (queries.Schedule, error) {
 	schedule, err := s.Queries.Schedule(c.ctx(), c.param("schedule"))
 	if err == nil {
-		err = s.allowFound(c, need, schedule.Channel)
+		err = s.allowResolvedChannels(c, need, schedule.Channel)
 	}
 	return schedule, err
 }

@@ -194,7 +194,7 @@ func showConsole() gin.HandlerFunc {
 	pages := console.Handler()
 	return func(c *gin.Context) {
 		if console.Wants(c.Request) {
-			infoOf(c.Request).hot = true
+			infoOf(c.Request).highTraffic = true
 			pages.ServeHTTP(c.Writer, c.Request)
 			c.Abort()
 		}
@@ -205,7 +205,7 @@ func showConsole() gin.HandlerFunc {
 func (s *server) handle(r route) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		info := infoOf(c.Request)
-		info.hot, info.method, info.route = r.op.hot, r.method, r.path
+		info.highTraffic, info.method, info.route = r.op.highTraffic, r.method, r.path
 		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, log: s.LogID, idleTimeout: s.Stuck, account: s.Budget.Account()}
 		defer call.account.Close()
 		call.expectBody()

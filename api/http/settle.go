@@ -12,7 +12,7 @@ import (
 const settleResponse = "The result for all receipts. Receipts in failed changed nothing."
 
 var ackDoc = operation{
-	id: "ack", summary: "Acknowledge messages as processed", hot: true,
+	id: "ack", summary: "Acknowledge messages as processed", highTraffic: true,
 	bodies: jsonBody[api.SettleRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 
@@ -29,7 +29,7 @@ func (s *server) ack(c *call) error {
 }
 
 var nackDoc = operation{
-	id: "nack", summary: "Negatively acknowledge messages: retry, dead-letter or discard them", hot: true,
+	id: "nack", summary: "Negatively acknowledge messages: retry, dead-letter or discard them", highTraffic: true,
 	bodies: jsonBody[api.NackRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 
@@ -56,7 +56,7 @@ func (s *server) nack(c *call) error {
 }
 
 var extendDoc = operation{
-	id: "extend", summary: "Extend the leases of messages", hot: true,
+	id: "extend", summary: "Extend the leases of messages", highTraffic: true,
 	bodies: jsonBody[api.ExtendRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 
@@ -79,7 +79,7 @@ func (s *server) extend(c *call) error {
 }
 
 var releaseDoc = operation{
-	id: "release", summary: "Release messages without counting the attempt, at once or after a delay", hot: true,
+	id: "release", summary: "Release messages without counting the attempt, at once or after a delay", highTraffic: true,
 	bodies: jsonBody[api.ReleaseRequest](), responses: ok[api.SettleResult](settleResponse),
 }
 

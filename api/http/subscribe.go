@@ -161,10 +161,10 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 	request := eventstore.SubscribeRequest{
 		Stream:     c.name(),
 		Point:      q.filter("point"),
-		Partitions: int(q.upTo("partitions", 64)),
+		Partitions: int(q.numberUpTo("partitions", 64)),
 		Member:     q.filter("member"),
 		Pattern:    q.filter("key"),
-		Window:     int(q.upTo("window", maxWindow)),
+		Window:     int(q.numberUpTo("window", maxWindow)),
 		Actor:      c.actor,
 		Handover:   q.flag("handover", false),
 	}

@@ -18,7 +18,7 @@ import (
 const maxTransactionParts = 100
 
 var transactDoc = operation{
-	id: "transact", summary: "Publish, ack, cancel and commit replication points atomically", hot: true,
+	id: "transact", summary: "Publish, ack, cancel and commit replication points atomically", highTraffic: true,
 	description: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
 		"any other is idempotent if it has messages, all with a dedupId.",
 	bodies: jsonBody[api.Transaction](), responses: ok[api.TransactionResult]("The transaction is committed."),

@@ -11,7 +11,7 @@ import (
 
 var listKeysDoc = operation{
 	id: "listKeys", summary: "List the routing keys of a versioned stream, each with its version and last message", readsMessages: true,
-	query: paging(), responses: ok[api.KeyHeadPage]("A page of keys, in byte order."),
+	query: withPagingParameters(), responses: ok[api.KeyHeadPage]("A page of keys, in byte order."),
 }
 
 func (s *server) listKeys(c *call) error {
@@ -34,7 +34,7 @@ func (s *server) listKeys(c *call) error {
 }
 
 var readKeyDoc = operation{
-	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", hot: true,
+	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", highTraffic: true,
 	query: []parameter{
 		query[int64]("from", "version of the page's first message; default: the oldest, or the newest with backwards"),
 		query[bool]("backwards", "newest first; default false"),
@@ -83,7 +83,7 @@ func (s *server) earlierResults(c *call, key, dedupID string) (results []api.Pub
 	found, err := s.Queries.Appended(c.ctx(), c.name(), key, dedupID)
 	for _, m := range found {
 		result := commands.Published{MessageID: m.MessageID, OriginMessageID: m.MessageID, Offset: &m.Offset, Version: m.Version, Duplicate: true}
-		if s.may(c, access.Publish, c.name()) {
+		if s.hasRight(c, access.Publish, c.name()) {
 			result.RoutedTo, result.DeadLetteredIn = m.RoutedTo, m.DeadLetteredIn
 		}
 		results = append(results, publishedOf(result))

@@ -12,7 +12,7 @@ import (
 	"leat/queries"
 )
 
-func (s *server) may(c *call, need access.Right, channel string) bool {
+func (s *server) hasRight(c *call, need access.Right, channel string) bool {
 	return s.Access.Check(c.identity, need, channel) == nil
 }
 
@@ -23,7 +23,7 @@ func (s *server) hideForeignMembers(c *call, family *queries.Lineage) {
 	var kept []queries.Member
 	for _, m := range family.Members {
 		hidden[m.ID] = hidden[m.ParentID]
-		if m.ID != family.MessageID && !s.may(c, access.Read, m.Channel) {
+		if m.ID != family.MessageID && !s.hasRight(c, access.Read, m.Channel) {
 			hidden[m.ID]++
 			continue
 		}
@@ -37,10 +37,10 @@ func (s *server) hideForeignMembers(c *call, family *queries.Lineage) {
 // visibleEvents removes the events of channels that the caller may not read. It also clears the data of redrive events
 // whose target is such a channel.
 func (s *server) visibleEvents(c *call, events []queries.Event) []queries.Event {
-	events = slices.DeleteFunc(slices.Clone(events), func(e queries.Event) bool { return !s.may(c, access.Read, e.Channel) })
+	events = slices.DeleteFunc(slices.Clone(events), func(e queries.Event) bool { return !s.hasRight(c, access.Read, e.Channel) })
 	for i, e := range events {
 		var data struct{ To string }
-		if e.Kind == eventstore.MessageRedriven && json.Unmarshal(e.Data, &data) == nil && !s.may(c, access.Read, data.To) {
+		if e.Kind == eventstore.MessageRedriven && json.Unmarshal(e.Data, &data) == nil && !s.hasRight(c, access.Read, data.To) {
 			events[i].Data = nil
 		}
 	}
@@ -72,7 +72,7 @@ func (s *server) visibleMetrics(c *call, families []*dto.MetricFamily) []*dto.Me
 			if vhost, known := vhosts[label.GetValue()]; known {
 				return !s.Access.Sees(c.identity, vhost, label.GetValue())
 			}
-			return label.GetValue() == overflowLabel || !s.may(c, access.OnChannel, label.GetValue())
+			return label.GetValue() == overflowLabel || !s.hasRight(c, access.OnChannel, label.GetValue())
 		default:
 			return !slices.Contains(publicLabels, label.GetName())
 		}

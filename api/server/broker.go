@@ -91,7 +91,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		URL: config.DirectURL, Pool: pool, Decoder: config.Decoder, Off: config.Tail == TailNotify,
 		Wanted: wanted, Sink: b.hub, Logger: logger,
 	})
-	ready.tail, ready.required = b.tail, config.Tail == TailWAL
+	ready.tail, ready.tailRequired = b.tail, config.Tail == TailWAL
 	reader := queries.New(pool)
 	b.queries = reader
 	if b.replica = replica; replica != nil {
@@ -122,7 +122,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Readiness:   ready,
 		Disk:        b.disk.State,
 		Tasks:       b.tasks,
-		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retained: b.retention}.examine,
+		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retentionConfig: b.retention}.examine,
 		Head:        b.head,
 		Tail:        func(walEnd uint64) api.Tail { return tailOf(b.tail.State(), walEnd) },
 		Streams:     subscriptions,
@@ -149,9 +149,9 @@ func (b *broker) watchDisk(config Config, private *pgserver.Server) readiness {
 	b.disk = &disk{store: b.store, views: b.views, logger: b.logger, budget: config.DiskBudget, reserve: config.DiskReserve}
 	ready := readiness{views: b.views, disk: &diskCheck{check: b.store.CheckDisk}}
 	if private != nil {
-		b.disk.space, ready.failure = private.Space, private.Failure
+		b.disk.measureSpace, ready.failure = private.Space, private.Failure
 	}
-	if b.disk.known() {
+	if b.disk.isSpaceKnown() {
 		ready.disk.state = b.disk.State
 	}
 	return ready

@@ -23,18 +23,18 @@ const (
 // disk monitors the free space of the database. While space is low, it makes all brokers and SQL callers reject
 // publishes, which leaves room for acks and for PostgreSQL itself.
 type disk struct {
-	store   *eventstore.Store
-	views   *projections.Views
-	logger  *slog.Logger
-	budget  int64                                 // size limit of the database in bytes; 0: the whole disk
-	reserve int                                   // percentage of the space to keep free
-	space   func() (total, free int64, err error) // measures the disk of a private PostgreSQL; nil for another server
+	store        *eventstore.Store
+	views        *projections.Views
+	logger       *slog.Logger
+	budget       int64                                 // size limit of the database in bytes; 0: the whole disk
+	reserve      int                                   // percentage of the space to keep free
+	measureSpace func() (total, free int64, err error) // measures the disk of a private PostgreSQL; nil for another server
 
 	low bool // space was low at the last check
 }
 
-// known reports whether the broker can tell how much space is left.
-func (d *disk) known() bool { return d.budget > 0 || d.space != nil }
+// isSpaceKnown reports whether the broker can tell how much space is left.
+func (d *disk) isSpaceKnown() bool { return d.budget > 0 || d.measureSpace != nil }
 
 // State returns the size of the log, and the space that is left.
 func (d *disk) State(ctx context.Context) (state api.Disk, err error) {
@@ -63,8 +63,8 @@ func (d *disk) State(ctx context.Context) (state api.Disk, err error) {
 // capacity returns the space for the database, and how much of it is free. used is the size of the
 // database.
 func (d *disk) capacity(used int64) (total, free int64, err error) {
-	if d.space != nil {
-		if total, free, err = d.space(); err != nil {
+	if d.measureSpace != nil {
+		if total, free, err = d.measureSpace(); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -81,7 +81,7 @@ func (d *disk) capacity(used int64) (total, free int64, err error) {
 // minFree returns how much of the space must be free for publishes.
 func (d *disk) minFree(total int64) int64 {
 	reserve := min(total/100*int64(d.reserve), maxReserve)
-	if d.space != nil && d.budget == 0 {
+	if d.measureSpace != nil && d.budget == 0 {
 		reserve = max(reserve, min(minReserve, total/4))
 	}
 	return reserve
@@ -89,7 +89,7 @@ func (d *disk) minFree(total int64) int64 {
 
 // checkInterval returns how often to check the disk.
 func (d *disk) checkInterval() time.Duration {
-	if d.space == nil || d.budget > 0 {
+	if d.measureSpace == nil || d.budget > 0 {
 		return budgetInterval
 	}
 	return diskInterval

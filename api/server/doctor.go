@@ -37,7 +37,7 @@ type doctor struct {
 	tasks    *eventstore.Tasks
 	extraAge time.Duration // tests add this to the age of open transactions
 
-	retained *eventstore.Retention // the broker's retention settings; nil if unknown
+	retentionConfig *eventstore.Retention // the broker's retention settings; nil if unknown
 
 	role          string // database role of the session
 	state         alerts.State

@@ -16,7 +16,7 @@ func (d *doctor) checkRetention(ctx context.Context) {
 	if alive, err := d.views.Alive(ctx); err != nil || !alive {
 		return // the queue views are unavailable, which another check reports
 	}
-	settings := cmp.Or(d.retained, &eventstore.Retention{Age: time.Nanosecond})
+	settings := cmp.Or(d.retentionConfig, &eventstore.Retention{Age: time.Nanosecond})
 	read := d.store.LogState
 	if d.state.Partial {
 		read = d.store.BriefLogState

@@ -98,7 +98,7 @@ func TestIdleBrokerRepeatsFewStatements(t *testing.T) {
 	telemetry, err := newTelemetry(ctx, config)
 	require.NoError(t, err)
 	b := newBroker(pool, nil, config, nil, telemetry)
-	b.disk.space = func() (total, free int64, err error) { return 1 << 40, 1 << 40, nil }
+	b.disk.measureSpace = func() (total, free int64, err error) { return 1 << 40, 1 << 40, nil }
 	require.NoError(t, b.prepare(ctx, config))
 	ended := make(chan error, 1)
 	go func() { ended <- b.run(ctx, config, b.maintenance(config)) }()

@@ -23,7 +23,7 @@ func (b *broker) maintenance(config Config) []task {
 		{"partitions", 10 * time.Second, b.store.Maintain},
 		{"restores", time.Second, func(ctx context.Context) error { return b.store.NoticeRestore(ctx, false) }},
 		{"durability", 5 * time.Second, pgsession.FollowDurability(b.pool)},
-		{"frozen sessions", 3 * time.Second, (&frozenSessions{pool: b.pool, logger: b.logger, after: pgsession.IdleTimeout}).check},
+		{"frozen sessions", 3 * time.Second, (&frozenSessions{pool: b.pool, logger: b.logger, timeout: pgsession.IdleTimeout}).check},
 		{"disk", b.disk.checkInterval(), b.disk.check},
 		{"views", time.Second, b.views.Keep},
 		{"checkpoints", time.Minute, func(ctx context.Context) error {

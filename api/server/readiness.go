@@ -20,11 +20,11 @@ const (
 
 // readiness checks everything that the broker needs.
 type readiness struct {
-	views    *projections.Views
-	disk     *diskCheck
-	tail     *replication.Tail
-	required bool         // readiness fails unless the stream tail (change feed) reads the WAL
-	failure  func() error // for the private PostgreSQL: why it is down; nil for another server
+	views        *projections.Views
+	disk         *diskCheck
+	tail         *replication.Tail
+	tailRequired bool         // readiness fails unless the stream tail (change feed) reads the WAL
+	failure      func() error // for the private PostgreSQL: why it is down; nil for another server
 }
 
 // Ready checks the database, the queue views and the disk. If a setting requires it, it also checks that the tail (the
@@ -36,7 +36,7 @@ func (r readiness) Ready(ctx context.Context) []api.Check {
 			checks[0].Detail = err.Error() // report the root cause, such as a full disk, instead of the connection error
 		}
 	}
-	if r.required {
+	if r.tailRequired {
 		state := r.tail.State()
 		checks = append(checks, api.Check{Name: "tail", OK: state.Mode == replication.ModeWAL, Detail: state.Reason})
 	}

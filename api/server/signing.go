@@ -64,7 +64,7 @@ func (d *doctor) checkEvidence(ctx context.Context) {
 		d.fail("evidence", "", "the last checkpoint cannot be read: %v", err)
 	case d.store.KeyFile != "":
 		d.ok("evidence", "checkpoints are signed with %s; keep leat log checkpoint elsewhere", d.store.KeyFile)
-	case signed > 0 && d.retained == nil:
+	case signed > 0 && d.retentionConfig == nil:
 		d.ok("evidence", "signed up to position %d", signed)
 	default:
 		d.ok("evidence", "not signed; for proofs, run leat signing-key create FILE, and leat serve --signing-key FILE")

@@ -12,9 +12,9 @@ import (
 // frozenSessions ends sessions whose broker stopped in the middle of a request or a response. PostgreSQL counts them as
 // active, so idle_in_transaction_session_timeout does not release their locks.
 type frozenSessions struct {
-	pool   *pgxpool.Pool
-	logger *slog.Logger
-	after  time.Duration
+	pool    *pgxpool.Pool
+	logger  *slog.Logger
+	timeout time.Duration
 
 	stalledSince map[stalledStatement]time.Time // when each statement was first seen stalled; reset if a check misses it
 }
@@ -58,7 +58,7 @@ func (f *frozenSessions) check(ctx context.Context) error {
 		if !seen {
 			first = time.Now()
 		}
-		if f.stalledSince[s] = first; !seen || time.Since(first) < f.after {
+		if f.stalledSince[s] = first; !seen || time.Since(first) < f.timeout {
 			continue
 		}
 		f.logger.Warn("ending a session that holds locks while its broker does not respond", "pid", s.PID, "since", s.Start)

@@ -55,10 +55,10 @@ type pooledWire struct {
 	w        io.Writer
 	preamble *atomic.Pointer[preamble]
 
-	idle    atomic.Bool  // the next request begins a transaction
-	pending atomic.Int32 // injected setup statements that have not completed yet
-	left    int          // unread bytes of the current message
-	hidden  bool         // the current message responds to an injected statement, so pgx must not see it
+	idle        atomic.Bool  // the next request begins a transaction
+	pending     atomic.Int32 // injected setup statements that have not completed yet
+	unreadBytes int          // unread bytes of the current message
+	hidden      bool         // the current message responds to an injected statement, so pgx must not see it
 }
 
 func newPooledWire(r io.Reader, w io.Writer, p *atomic.Pointer[preamble]) *pooledWire {
@@ -87,14 +87,14 @@ func (w *pooledWire) Write(request []byte) (int, error) {
 func (w *pooledWire) Read(into []byte) (n int, err error) {
 	for err == nil {
 		switch {
-		case w.left == 0:
+		case w.unreadBytes == 0:
 			err = w.next()
 		case w.hidden:
-			n, err = w.r.Discard(w.left)
-			w.left -= n
+			n, err = w.r.Discard(w.unreadBytes)
+			w.unreadBytes -= n
 		default:
-			n, err = w.r.Read(into[:min(len(into), w.left)])
-			w.left -= n
+			n, err = w.r.Read(into[:min(len(into), w.unreadBytes)])
+			w.unreadBytes -= n
 			return n, err
 		}
 	}
@@ -122,7 +122,7 @@ func (w *pooledWire) next() error {
 			w.pending.Add(-1)
 		}
 	}
-	w.left = 1 + int(binary.BigEndian.Uint32(head[1:]))
+	w.unreadBytes = 1 + int(binary.BigEndian.Uint32(head[1:]))
 	return nil
 }
 

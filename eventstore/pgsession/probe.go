@@ -92,10 +92,10 @@ var defaultTimeout = timeout{probeEvery: 10 * time.Second, inconclusiveLimit: 10
 // kernel and proxy buffers long after it was written, and meanwhile its server session waits for the client, just as if
 // the request had been lost.
 const (
-	slowestUpload = 32 << 10 // bytes per second
-	maxBuffered   = 16 << 20
+	minUploadBytesPerSecond = 32 << 10 // bytes per second
+	maxBuffered             = 16 << 20
 )
 
 func uploadTime(bytes int64) time.Duration {
-	return time.Duration(min(bytes, maxBuffered)) * time.Second / slowestUpload
+	return time.Duration(min(bytes, maxBuffered)) * time.Second / minUploadBytesPerSecond
 }

@@ -68,8 +68,8 @@ type watchedWire struct {
 	copying  atomic.Bool // the server is in COPY FROM
 	copied   atomic.Bool // pgx has sent the end of the COPY data
 
-	head []byte // the beginning of a header that a Read has split
-	left int    // unread bytes of the current message
+	head        []byte // the beginning of a header that a Read has split
+	unreadBytes int    // unread bytes of the current message
 }
 
 func (w *watchedWire) Write(request []byte) (int, error) {
@@ -101,8 +101,8 @@ func (w *watchedWire) Read(into []byte) (int, error) {
 
 // trackProtocol scans bytes from the server for PostgreSQL message headers, to track the connection's protocol state.
 func (w *watchedWire) trackProtocol(data []byte) {
-	for len(data) > w.left {
-		data, w.left = data[w.left:], 0
+	for len(data) > w.unreadBytes {
+		data, w.unreadBytes = data[w.unreadBytes:], 0
 		n := min(len(data), headerSize-len(w.head))
 		head := data[:n]
 		if data = data[n:]; n < headerSize {
@@ -118,9 +118,9 @@ func (w *watchedWire) trackProtocol(data []byte) {
 		case 'G': // a CopyInResponse message starts COPY FROM
 			w.copying.Store(true)
 		}
-		w.left = max(0, int(binary.BigEndian.Uint32(head[1:]))-(headerSize-1))
+		w.unreadBytes = max(0, int(binary.BigEndian.Uint32(head[1:]))-(headerSize-1))
 	}
-	w.left -= len(data)
+	w.unreadBytes -= len(data)
 }
 
 // schedule starts the periodic checks, unless they are already running.

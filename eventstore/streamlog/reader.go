@@ -290,12 +290,12 @@ func (b *builder) finish(ctx context.Context, conn *pgx.Conn, c *Cursor) (Page, 
 }
 
 func (b *builder) takeAll(rows pgx.Rows) error {
-	_, err := pgx.ForEachRow(rows, b.row.targets(), b.take)
+	_, err := pgx.ForEachRow(rows, b.row.targets(), b.addRow)
 	return err
 }
 
-// take adds the messages of the current event row to the page.
-func (b *builder) take() error {
+// addRow adds the messages of the current event row to the page.
+func (b *builder) addRow() error {
 	r := &b.row
 	b.page.First = r.first
 	switch {

@@ -24,8 +24,8 @@ type batch struct {
 type target struct {
 	Projection
 	generation int
-	done       eventstore.Position // the last log position that this generation of the projection has applied
-	failed     error               // the error from the first event after position done
+	appliedTo  eventstore.Position // the last log position that this generation of the projection has applied
+	applyErr   error               // the error from the first event after position done
 }
 
 // outcome is what the runner learns from one transaction of the subscriber.
@@ -119,7 +119,7 @@ func (s schema) UnmarshalMessage(params wsql.UnmarshalMessageParams) (wsql.Row, 
 		return wsql.Row{}, sql.ErrNoRows // watermill-sql expects this error if there is nothing to do
 	}
 	for i, name := range names {
-		b.targets = append(b.targets, &target{Projection: find(s.runner.Projections, name), generation: generations[i], done: b.after})
+		b.targets = append(b.targets, &target{Projection: find(s.runner.Projections, name), generation: generations[i], appliedTo: b.after})
 	}
 	l.batch = b
 	id := fmt.Sprintf("%s-%d-%d", s.runner.state, b.after, b.upTo)
@@ -165,7 +165,7 @@ func (b *batch) checkpoints() []any {
 		done        []eventstore.Position
 	)
 	for _, t := range b.targets {
-		names, generations, done = append(names, t.Name()), append(generations, t.generation), append(done, t.done)
+		names, generations, done = append(names, t.Name()), append(generations, t.generation), append(done, t.appliedTo)
 	}
 	return []any{names, generations, done}
 }

@@ -77,26 +77,26 @@ func (r *runner) run(ctx context.Context) error {
 }
 
 // handle applies a batch. It always acks, because a nack would only redeliver the batch in the same transaction (see
-// batchTx.work).
+// batchTx.runHandler).
 func (r *runner) handle(msg *message.Message) error {
 	found, _ := wsql.TxFromContext(msg.Context())
 	t, ok := found.(*batchTx)
 	if !ok {
 		return fmt.Errorf("a message came without the transaction of its batch: %s", msg.UUID)
 	}
-	t.work(func(tx pgx.Tx) error { return r.take(msg.Context(), tx, t.outcome.batch) })
+	t.runHandler(func(tx pgx.Tx) error { return r.applyBatch(msg.Context(), tx, t.outcome.batch) })
 	return nil
 }
 
-// take applies a batch to the projections. If one cannot apply an event, take records the failure at that event.
-func (r *runner) take(ctx context.Context, tx pgx.Tx, b *batch) error {
+// applyBatch applies a batch to the projections. If one cannot apply an event, take records the failure at that event.
+func (r *runner) applyBatch(ctx context.Context, tx pgx.Tx, b *batch) error {
 	if err := r.step(ctx, tx, stepRead); err != nil {
 		return err
 	}
 	events := &events{}
 	for _, t := range b.targets {
 		var err error
-		if t.done, t.failed, err = t.applyAll(ctx, tx, Range{t.generation, b.after, b.upTo, events}); err != nil {
+		if t.appliedTo, t.applyErr, err = t.applyAll(ctx, tx, Range{t.generation, b.after, b.upTo, events}); err != nil {
 			return fmt.Errorf("%s: %w", t.Name(), err)
 		}
 	}
@@ -106,9 +106,9 @@ func (r *runner) take(ctx context.Context, tx pgx.Tx, b *batch) error {
 	for _, t := range b.targets {
 		var err error
 		switch {
-		case t.failed != nil:
+		case t.applyErr != nil:
 			err = r.fail(ctx, tx, t)
-		case r.state == building && t.done >= b.settled:
+		case r.state == building && t.appliedTo >= b.settled:
 			err = r.switchOver(ctx, tx, b, t)
 		}
 		if err != nil {
@@ -132,15 +132,15 @@ select leat_core.append('projection.failed', null, 'leat', null, jsonb_build_obj
            'projection', f.name, 'generation', f.generation, 'position', f.failed_position, 'error', f.error))
 from failed f`
 
-// longestError is the length of a stored error in characters.
-const longestError = 1000
+// maxErrorLength is the length of a stored error in characters.
+const maxErrorLength = 1000
 
 // fail records that the projection is stuck at the first event after position t.done.
 func (r *runner) fail(ctx context.Context, tx pgx.Tx, t *target) error {
 	r.Logger.Error("projection waits at an event that it cannot apply: retry or skip the event", "projection", t.Name(),
-		"generation", t.generation, "position", t.done+1, "error", t.failed)
-	text := []rune(t.failed.Error())
-	_, err := tx.Exec(ctx, failSQL, t.Name(), t.generation, t.done+1, string(text[:min(len(text), longestError)]))
+		"generation", t.generation, "position", t.appliedTo+1, "error", t.applyErr)
+	text := []rune(t.applyErr.Error())
+	_, err := tx.Exec(ctx, failSQL, t.Name(), t.generation, t.appliedTo+1, string(text[:min(len(text), maxErrorLength)]))
 	return err
 }
 
@@ -175,12 +175,12 @@ func (r *runner) switchOver(ctx context.Context, tx pgx.Tx, b *batch, t *target)
 	if _, err := tx.Exec(ctx, moveSQL, b.checkpoints()...); err != nil {
 		return err
 	}
-	if _, err := tx.Exec(ctx, retireSQL, t.Name(), t.done); err != nil {
+	if _, err := tx.Exec(ctx, retireSQL, t.Name(), t.appliedTo); err != nil {
 		return err
 	}
 	replaced, err := tx.Exec(ctx, replaceSQL, t.Name(), t.generation)
 	if err == nil && replaced.RowsAffected() > 0 {
-		r.Logger.Info("projection rebuilt", "projection", t.Name(), "generation", t.generation, "position", t.done)
+		r.Logger.Info("projection rebuilt", "projection", t.Name(), "generation", t.generation, "position", t.appliedTo)
 	}
 	return err
 }

@@ -61,9 +61,9 @@ type batchTx struct {
 // errEnded is returned to a handler that starts after its transaction has ended.
 var errEnded = errors.New("the transaction of the batch has ended")
 
-// work runs the batch handler f in the transaction, and saves its error for the subscriber's next statement to report.
+// runHandler runs the batch handler f in the transaction, and saves its error for the subscriber's next statement to report.
 // A nack would not do, because Watermill would just redeliver the batch in the same transaction.
-func (t *batchTx) work(f func(pgx.Tx) error) {
+func (t *batchTx) runHandler(f func(pgx.Tx) error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {

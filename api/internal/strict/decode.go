@@ -69,7 +69,7 @@ func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err err
 		return "", eventstore.NewError(eventstore.InvalidField, "A JSON object is needed, not %s.", kindOf(kind))
 	}
 	if fault, ok := errors.AsType[*json.SemanticError](err); ok {
-		return fault.JSONPointer, refused(data, fault)
+		return fault.JSONPointer, typeMismatchError(data, fault)
 	}
 	return "", err
 }

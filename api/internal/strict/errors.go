@@ -56,8 +56,8 @@ func NotJSON(data []byte) error {
 	return eventstore.NewError(eventstore.InvalidRequest, "This is not JSON: %s.", fault)
 }
 
-// refused makes the error for JSON that does not fit the Go type.
-func refused(data []byte, err *json.SemanticError) error {
+// typeMismatchError makes the error for JSON that does not fit the Go type.
+func typeMismatchError(data []byte, err *json.SemanticError) error {
 	if errors.Is(err, errTooManyItems) {
 		return fault(eventstore.BatchTooLarge, err.JSONPointer.Parent(), errTooManyItems.Error())
 	}

@@ -90,7 +90,7 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 	for total := 0; len(faults) < maxFaults && total < maxSteps; total += t.steps + len(t.text)/16 {
 		t.text, t.steps = t.text[:0], 0
 		t.write(file.Content[0], 0)
-		if t.full() {
+		if t.exceedsLimits() {
 			return v, eventstore.NewError(eventstore.InvalidRequest,
 				"With its aliases expanded, the file exceeds %d levels, %d nodes or %d MiB.", maxLevels, maxSteps, maxText>>20)
 		}
@@ -131,14 +131,14 @@ type translation struct {
 	steps   int
 }
 
-func (t *translation) full() bool { return t.steps > maxSteps || len(t.text) > maxText }
+func (t *translation) exceedsLimits() bool { return t.steps > maxSteps || len(t.text) > maxText }
 
 func (t *translation) write(n *yaml.Node, level int) {
 	t.steps++
 	if level > maxLevels {
 		t.steps = maxSteps + 1
 	}
-	if t.full() {
+	if t.exceedsLimits() {
 		return
 	}
 	switch n.Kind {
@@ -147,7 +147,7 @@ func (t *translation) write(n *yaml.Node, level int) {
 	case yaml.MappingNode:
 		t.text = append(t.text, '{')
 		for _, m := range t.members(nil, n, map[string]bool{}, level) {
-			if t.full() {
+			if t.exceedsLimits() {
 				return
 			}
 			t.text = append(quoted(t.text, keyOf(m.key)), ':')
@@ -222,7 +222,7 @@ type member struct{ key, value *yaml.Node }
 // members appends the members of a mapping to list, followed by those from merge keys (<<) that it does not override.
 func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, level int) []member {
 	t.steps += 1 + len(n.Content)
-	if level > maxLevels || t.full() {
+	if level > maxLevels || t.exceedsLimits() {
 		t.steps = maxSteps + 1
 		return nil
 	}
@@ -240,7 +240,7 @@ func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, 
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
 		t.steps += len(keyOf(key)) / 256 // long keys are slow to look up, so they count extra against the work limit
-		if t.full() {
+		if t.exceedsLimits() {
 			return nil
 		}
 		if key.ShortTag() == "!!merge" && value.Kind != yaml.ScalarNode {

@@ -11,7 +11,7 @@ import (
 type Rate struct {
 	perSecond float64
 	credit    float64   // available tokens; negative after a batch that overdrew them
-	at        time.Time // when credit was last updated
+	updatedAt time.Time // when credit was last updated
 }
 
 // Set refills the bucket up to now, and sets the rate to perSecond. Call it before the other methods.
@@ -21,10 +21,12 @@ func (r *Rate) Set(now time.Time, perSecond float64) {
 	} else {
 		r.credit = min(r.creditAt(now), perSecond)
 	}
-	r.at, r.perSecond = now, perSecond
+	r.updatedAt, r.perSecond = now, perSecond
 }
 
-func (r *Rate) creditAt(now time.Time) float64 { return r.credit + now.Sub(r.at).Seconds()*r.perSecond }
+func (r *Rate) creditAt(now time.Time) float64 {
+	return r.credit + now.Sub(r.updatedAt).Seconds()*r.perSecond
+}
 
 // Idle reports whether the bucket is full, and thus equivalent to a new one.
 func (r *Rate) Idle(now time.Time) bool { return r.creditAt(now) >= r.perSecond }

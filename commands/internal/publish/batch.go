@@ -28,8 +28,8 @@ select record_send(leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, 
 type publishJob struct {
 	*submission
 	routes
-	responses []messageResult
-	stale     bool // the database found the broker's routes stale and ignored them
+	responses   []messageResult
+	routesStale bool // the database found the broker's routes stale and ignored them
 }
 
 func (p *publishJob) Size() (items, weight int) { return p.items, p.weight + routeWeight*len(p.copies) }
@@ -105,7 +105,7 @@ func (x *write) statement(way lockWaitMode) stmt.Statement {
 		}
 		for _, job := range x.jobs {
 			n := len(job.pending)
-			job.responses, responses, job.stale = responses[:n:n], responses[n:], w.stale
+			job.responses, responses, job.routesStale = responses[:n:n], responses[n:], w.stale
 		}
 		return nil
 	})

@@ -118,10 +118,10 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 		setCell(&c.ttls, n, i, stmt.Interval(m.TTL))
 	}
 	if !m.DeliverAt.IsZero() {
-		setCell(&c.dues, n, i, moment(m.DeliverAt))
+		setCell(&c.dues, n, i, timestamptzOf(m.DeliverAt))
 	}
 	if !m.ExpiresAt.IsZero() {
-		setCell(&c.expires, n, i, moment(m.ExpiresAt))
+		setCell(&c.expires, n, i, timestamptzOf(m.ExpiresAt))
 	}
 	if m.DedupID != "" {
 		setCell(&c.dedupIDs, n, i, stmt.Text(m.DedupID))
@@ -150,7 +150,7 @@ func getCell[S ~[]T, T any](column S, i int) (value T) {
 	return value
 }
 
-func moment(t time.Time) pgtype.Timestamptz { return pgtype.Timestamptz{Time: t, Valid: true} }
+func timestamptzOf(t time.Time) pgtype.Timestamptz { return pgtype.Timestamptz{Time: t, Valid: true} }
 
 func (c *publishColumns) args(way lockWaitMode) []any {
 	var (

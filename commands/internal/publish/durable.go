@@ -118,7 +118,7 @@ func (pub *Publisher) AppendDurable(ctx context.Context, a DurableAppend) (s Dur
 		return s, err
 	}
 	defer leave()
-	deadline, delay := time.Now().Add(pub.wait), heldBackoff.Min
+	deadline, delay := time.Now().Add(pub.wait), blockedBackoff.Min
 	for {
 		s, err = pub.tryDurable(ctx, &a)
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
@@ -127,7 +127,7 @@ func (pub *Publisher) AppendDurable(ctx context.Context, a DurableAppend) (s Dur
 		if err := pub.env.Pause(ctx, delay); err != nil {
 			return s, err
 		}
-		delay = heldBackoff.Next(delay)
+		delay = blockedBackoff.Next(delay)
 	}
 }
 
@@ -203,7 +203,7 @@ func (pub *Publisher) publishHeld(ctx context.Context, tx pgx.Tx, stream eventst
 	if err := stmt.Run(ctx, tx, publishAll([]*publishJob{&job}, lockWaitMode{})); err != nil {
 		return job, err
 	}
-	job.settle(job.responses)
+	job.recordResults(job.responses)
 	if len(job.pending) > 0 && !job.channelGone {
 		job.giveUp()
 	}

@@ -80,7 +80,7 @@ func (pub *Publisher) Publish(ctx context.Context, req PublishRequest) (PublishR
 	refund := pub.refund(p, req.Actor)
 	wait := pub.wait
 	if req.Impatient {
-		wait = min(wait, briefWait)
+		wait = min(wait, shortLockWait)
 	}
 	result, err := pub.publish(ctx, p, wait)
 	refund(err)
@@ -104,7 +104,7 @@ func (pub *Publisher) PublishTx(ctx context.Context, tx pgx.Tx, req PublishReque
 		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{job}, lockWaitMode{wait: true})); err != nil {
 			return PublishResult{}, publishError(err)
 		}
-		p.settle(job.responses)
+		p.recordResults(job.responses)
 	}
 	return p.result()
 }
@@ -197,16 +197,16 @@ func (pub *Publisher) checkBatch(req PublishRequest) error {
 }
 
 // Delays between two tries while another transaction holds a key, a stream or a dedupId.
-var heldBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
+var blockedBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 
-// briefWait is a lock wait that covers other publishers' commits, but not a long-running transaction.
-const briefWait = 100 * time.Millisecond
+// shortLockWait is a lock wait that covers other publishers' commits, but not a long-running transaction.
+const shortLockWait = 100 * time.Millisecond
 
 // publish sends the pending messages until each of them has an outcome.
 func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Duration) (PublishResult, error) {
 	var (
 		deadline  = time.Now().Add(wait)
-		delay     = heldBackoff.Min
+		delay     = blockedBackoff.Min
 		refreshed = false
 		held      = false
 	)
@@ -222,10 +222,10 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 		case err != nil:
 			return p.fail(publishError(err))
 		default:
-			if job.stale {
+			if job.routesStale {
 				pub.invalidateRoutes(job)
 			}
-			p.settle(job.responses)
+			p.recordResults(job.responses)
 		}
 		if p.channelGone {
 			if refreshed {
@@ -248,7 +248,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 		if err := pub.env.Pause(ctx, delay); err != nil {
 			return p.fail(err)
 		}
-		delay = heldBackoff.Next(delay)
+		delay = blockedBackoff.Next(delay)
 	}
 	return p.result()
 }
@@ -258,7 +258,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 func (pub *Publisher) coalescer(p *publishJob, held bool) *batch.Coalescer[*publishJob] {
 	switch {
 	case held: // a separate batch, so that other publishes do not wait for the lock
-		return pub.held
+		return pub.blocked
 	case p.channel.Stream || p.channel.Limited:
 		return pub.streams[int(p.channel.ID)%len(pub.streams)]
 	case p.channel.FIFO || p.channel.Linked && (p.table == nil || p.table.Ordered):

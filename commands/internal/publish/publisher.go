@@ -22,7 +22,7 @@ type Publisher struct {
 	standard  *batch.Coalescer[*publishJob]   // publishes to standard queues
 	fifo      *batch.Coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
 	streams   []*batch.Coalescer[*publishJob] // batchers for streams and size-limited queues; a channel always uses the same one
-	held      *batch.Coalescer[*publishJob]   // publishes that were blocked by a lock
+	blocked   *batch.Coalescer[*publishJob]   // publishes that were blocked by a lock
 	durable   chan struct{}                   // limits concurrent AppendDurable calls, so that other commands still get connections
 }
 
@@ -38,7 +38,7 @@ func New(env *core.Env, d catalog.Declarations, consumers *deliver.Deliverer, wa
 	for range streamCoalescers {
 		pub.streams = append(pub.streams, pub.newCoalescer(fifoBatches, batch.MaxItems, StreamLockTimeout))
 	}
-	pub.held = pub.newCoalescer(heldBatches, 1, 0)
+	pub.blocked = pub.newCoalescer(blockedBatches, 1, 0)
 	return pub
 }
 
@@ -49,7 +49,7 @@ const (
 	standardBatches  = 2
 	fifoBatches      = 1
 	streamCoalescers = 2
-	heldBatches      = 2
+	blockedBatches   = 2
 )
 
 // Lock timeouts for a batch while another transaction publishes to the same stream, which delays every publish in the

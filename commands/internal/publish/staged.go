@@ -44,7 +44,7 @@ func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageI
 		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{s.job}, lockWaitMode{wait: true})); err != nil {
 			return PublishResult{}, err
 		}
-		if p.settle(s.job.responses); p.channelGone && attempt == 0 {
+		if p.recordResults(s.job.responses); p.channelGone && attempt == 0 {
 			if err := s.publisher.refresh(ctx, p); err != nil {
 				return PublishResult{}, err
 			}

@@ -104,8 +104,8 @@ func (p *submission) addPending(now time.Time) {
 	p.items = len(p.pending)
 }
 
-// settle records the per-message results of a transaction.
-func (p *submission) settle(responses []messageResult) {
+// recordResults records the per-message results of a transaction.
+func (p *submission) recordResults(responses []messageResult) {
 	asked, still := p.pending, p.pending[:0:0]
 	for n, i := range asked {
 		if !p.settleOne(i, responses[n]) {

@@ -4,10 +4,10 @@ import "strings"
 
 // trie holds topic patterns word by word: * matches one word, and # any number of words.
 type trie struct {
-	words     map[string]*trie
-	one, many *trie
-	links     []*link // links whose patterns end at this node
-	nested    bool    // this # wildcard comes after another #, so a key can reach it in several ways
+	words      map[string]*trie
+	star, hash *trie
+	links      []*link // links whose patterns end at this node
+	nested     bool    // this # wildcard comes after another #, so a key can reach it in several ways
 }
 
 func (t *trie) add(pattern string, l *link) {
@@ -27,15 +27,15 @@ func (t *trie) add(pattern string, l *link) {
 func (t *trie) child(word string, nested bool) *trie {
 	switch word {
 	case "*":
-		if t.one == nil {
-			t.one = &trie{}
+		if t.star == nil {
+			t.star = &trie{}
 		}
-		return t.one
+		return t.star
 	case "#":
-		if t.many == nil {
-			t.many = &trie{nested: nested}
+		if t.hash == nil {
+			t.hash = &trie{nested: nested}
 		}
-		return t.many
+		return t.hash
 	}
 	if t.words == nil {
 		t.words = map[string]*trie{}
@@ -66,8 +66,8 @@ func (s *search) walk(t *trie, rest string, more bool) {
 	if t == nil {
 		return
 	}
-	if t.many != nil && !s.entered[t.many] {
-		s.enter(t.many, rest, more)
+	if t.hash != nil && !s.entered[t.hash] {
+		s.enter(t.hash, rest, more)
 	}
 	if !more {
 		s.links = append(s.links, t.links...)
@@ -75,7 +75,7 @@ func (s *search) walk(t *trie, rest string, more bool) {
 	}
 	word, rest, more := strings.Cut(rest, ".")
 	s.walk(t.words[word], rest, more)
-	s.walk(t.one, rest, more)
+	s.walk(t.star, rest, more)
 }
 
 // enter matches the topic wildcard # by trying every length: it consumes zero words of the routing key, then one, and

@@ -22,7 +22,7 @@ const (
 
 // benchConfig describes the load.
 type benchConfig struct {
-	work        string        // name of the subcommand
+	subcommand  string        // name of the subcommand
 	workers     int           // number of publishers, of consumers, or of each
 	batch       int           // messages per request
 	size        int           // payload size in bytes
@@ -79,7 +79,7 @@ func benchCommand(c *cli) *cobra.Command {
 
 func benchWork(c *cli, work, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: work, Short: short, Long: short + ".\n\n" + long}
-	config := benchConfig{work: work, batch: 1, push: work == benchLatency}
+	config := benchConfig{subcommand: work, batch: 1, push: work == benchLatency}
 	flags := cmd.Flags()
 	flags.IntVarP(&config.workers, "workers", "w", 8, fmt.Sprintf("concurrent publishers or consumers, 1 to %d", benchMaxWorkers))
 	flags.IntVarP(&config.size, "size", "s", 256, fmt.Sprintf("bytes of a payload, %d to %d", benchMinSize, benchMaxSize))
@@ -131,7 +131,7 @@ func (b *benchConfig) check(cmd *cobra.Command) error {
 		return wrongUsage(cmd, "--duration must be more than 0")
 	case changed("rate") && b.rate < 1:
 		return wrongUsage(cmd, "--rate must be at least 1")
-	case b.work == benchStream && (b.subscribers < 1 || b.subscribers > benchMaxListeners):
+	case b.subcommand == benchStream && (b.subscribers < 1 || b.subscribers > benchMaxListeners):
 		return wrongUsage(cmd, "--subscribers must be from 1 to %d", benchMaxListeners)
 	}
 	if b.count == 0 && b.duration == 0 {
@@ -158,7 +158,7 @@ func (c *cli) bench(cmd *cobra.Command, config benchConfig) (err error) {
 		return err
 	}
 	report := benchReport{
-		Broker: withoutPassword(c.url), Started: own, Work: config.work,
+		Broker: withoutPassword(c.url), Started: own, Work: config.subcommand,
 		Workers: config.workers, Batch: config.batch, Size: config.size, Sides: l.figures(),
 	}
 	if err := c.printer(cmd).show(report, report.table); err != nil {

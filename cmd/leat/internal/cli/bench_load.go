@@ -55,19 +55,19 @@ func newLoad(config benchConfig, broker *client.Client) *load {
 		publish: newBenchCounter("publish", "publish to response"), consume: newBenchCounter("consume", "publish to delivery"),
 	}
 	switch {
-	case config.work == benchConsume && config.push:
+	case config.subcommand == benchConsume && config.push:
 		l.consume.from = "" // report no latency: it is measured from the poll, and push consumers do not poll
-	case config.work == benchConsume:
+	case config.subcommand == benchConsume:
 		l.consume.from = "poll to ack"
 	}
 	l.send, l.consumer = l.publishBatch, l.poll
 	switch {
-	case config.work == benchStream:
+	case config.subcommand == benchStream:
 		l.consumer = l.subscribe
 	case config.push:
 		l.consumer = l.takePushed
 	}
-	if config.work == benchBoth || config.work == benchLatency {
+	if config.subcommand == benchBoth || config.subcommand == benchLatency {
 		l.backlogSlots = make(chan struct{}, max(benchAhead, 2*config.workers*config.batch))
 	}
 	return l
@@ -77,7 +77,7 @@ func newLoad(config benchConfig, broker *client.Client) *load {
 // interruption only ends the measurement.
 func (l *load) measure(ctx context.Context) (err error) {
 	kind := commands.Queue
-	if l.work == benchStream {
+	if l.subcommand == benchStream {
 		kind = commands.Stream
 	}
 	// Delete the channel even if its declaration failed: it may exist if only the response was lost.
@@ -92,13 +92,13 @@ func (l *load) measure(ctx context.Context) (err error) {
 	if _, err := l.broker.DeclareChannel(ctx, l.channel, api.ChannelSpec{Kind: kind, Mode: l.mode}); err != nil {
 		return err
 	}
-	if l.work == benchConsume {
+	if l.subcommand == benchConsume {
 		if err := l.fill(ctx); err != nil || ctx.Err() != nil {
 			return err
 		}
 		return l.drain(ctx)
 	}
-	return l.flow(ctx)
+	return l.measureThroughput(ctx)
 }
 
 // fill publishes the backlog that the benchmark's consumers will then drain.
@@ -126,9 +126,9 @@ func (l *load) drain(ctx context.Context) error {
 	return nil
 }
 
-// flow measures publishers. If the load has consumers, it measures them at the same time.
-func (l *load) flow(ctx context.Context) error {
-	if l.work == benchPublish {
+// measureThroughput measures publishers. If the load has consumers, it measures them at the same time.
+func (l *load) measureThroughput(ctx context.Context) error {
+	if l.subcommand == benchPublish {
 		l.publishAll(ctx)
 		return nil
 	}
@@ -192,7 +192,7 @@ func (l *load) publishSome(ctx, until context.Context) {
 			}
 			continue
 		}
-		l.publish.done(n, time.Since(due))
+		l.publish.recordSuccess(n, time.Since(due))
 	}
 }
 
@@ -254,7 +254,7 @@ func (l *load) release(n int) {
 func (l *load) startConsumers(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	n := l.workers
-	if l.work == benchStream {
+	if l.subcommand == benchStream {
 		n = l.subscribers
 	}
 	var running, connecting sync.WaitGroup
@@ -290,12 +290,12 @@ func (l *load) poll(ctx context.Context, connected func()) {
 		acked := 0 // excludes receipts whose lease was lost, since those messages are redelivered
 		if result.Acked != nil {
 			acked = len(receipts) - len(result.Acked.Failed)
-			if receipts = nil; l.work == benchConsume {
+			if receipts = nil; l.subcommand == benchConsume {
 				ages = []time.Duration{time.Since(polled)}
 			}
 		}
 		if l.release(acked); err == nil || acked > 0 {
-			l.consume.done(acked, ages...)
+			l.consume.recordSuccess(acked, ages...)
 		}
 		if err != nil {
 			if l.consume.fail(ctx, err) {
@@ -319,10 +319,10 @@ func (l *load) takePushed(ctx context.Context, connected func()) {
 	}
 	l.consume.fail(ctx, l.broker.Consume(ctx, l.channel, config, func(_ context.Context, d api.Delivery) error {
 		l.release(1)
-		if l.work == benchConsume {
-			l.consume.done(1)
+		if l.subcommand == benchConsume {
+			l.consume.recordSuccess(1)
 		} else {
-			l.consume.done(1, messageAge(d.Content))
+			l.consume.recordSuccess(1, messageAge(d.Content))
 		}
 		return nil
 	}))
@@ -339,7 +339,7 @@ func (l *load) subscribe(ctx context.Context, connected func()) {
 		for i := range batch {
 			ages[i] = messageAge(batch[i].Content)
 		}
-		l.consume.done(len(batch), ages...)
+		l.consume.recordSuccess(len(batch), ages...)
 		return nil
 	}))
 }

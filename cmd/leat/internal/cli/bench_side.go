@@ -16,10 +16,10 @@ import (
 // figures returns the results of the publishers and of the consumers, omitting an idle side.
 func (l *load) figures() []benchFigure {
 	figures := []benchFigure{}
-	if l.work != benchConsume {
+	if l.subcommand != benchConsume {
 		figures = append(figures, l.publish.figure(l.began, l.size))
 	}
-	if l.work != benchPublish {
+	if l.subcommand != benchPublish {
 		figures = append(figures, l.consume.figure(l.began, l.size))
 	}
 	return figures
@@ -29,7 +29,7 @@ func (l *load) figures() []benchFigure {
 func (l *load) failure() error {
 	for _, s := range []*benchCounter{l.publish, l.consume} {
 		if s.errors > 0 {
-			return fmt.Errorf("%s: %d errors, the first one: %w", s.name, s.errors, s.first)
+			return fmt.Errorf("%s: %d errors, the first one: %w", s.name, s.errors, s.firstErr)
 		}
 	}
 	return nil
@@ -39,13 +39,13 @@ func (l *load) failure() error {
 type benchCounter struct {
 	name, from string
 
-	mu        sync.Mutex
-	messages  int64
-	last      time.Time          // time of the last message
-	latencies *ddsketch.DDSketch // latencies in microseconds
-	errors    int
-	first     error
-	failing   time.Time // time of the first error since the last success; zero if the last request succeeded
+	mu            sync.Mutex
+	messages      int64
+	lastMessageAt time.Time          // time of the last message
+	latencies     *ddsketch.DDSketch // latencies in microseconds
+	errors        int
+	firstErr      error
+	failing       time.Time // time of the first error since the last success; zero if the last request succeeded
 }
 
 func newBenchCounter(name, from string) *benchCounter {
@@ -53,8 +53,8 @@ func newBenchCounter(name, from string) *benchCounter {
 	return &benchCounter{name: name, from: from, latencies: took}
 }
 
-// done counts the messages of a successful request or delivery.
-func (s *benchCounter) done(messages int, took ...time.Duration) {
+// recordSuccess counts the messages of a successful request or delivery.
+func (s *benchCounter) recordSuccess(messages int, took ...time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.failing = time.Time{}
@@ -62,7 +62,7 @@ func (s *benchCounter) done(messages int, took ...time.Duration) {
 		return
 	}
 	s.messages += int64(messages)
-	s.last = time.Now()
+	s.lastMessageAt = time.Now()
 	for _, t := range took {
 		_ = s.latencies.Add(float64(max(t.Microseconds(), 1))) // the value is always in range
 	}
@@ -76,8 +76,8 @@ func (s *benchCounter) fail(ctx context.Context, err error) (end bool) {
 		return true
 	}
 	s.mu.Lock()
-	if s.errors++; s.first == nil {
-		s.first = err
+	if s.errors++; s.firstErr == nil {
+		s.firstErr = err
 	}
 	if s.failing.IsZero() {
 		s.failing = time.Now()
@@ -97,7 +97,7 @@ func (s *benchCounter) count() int64 {
 func (s *benchCounter) figure(began time.Time, size int) benchFigure {
 	f := benchFigure{Side: s.name, Messages: s.messages, LatencyFrom: s.from, Errors: s.errors}
 	if s.messages > 0 {
-		took := s.last.Sub(began)
+		took := s.lastMessageAt.Sub(began)
 		f.Seconds = api.SecondsOf(took)
 		f.PerSecond = float64(s.messages) / took.Seconds()
 		f.MegabytesPerSecond = f.PerSecond * float64(size) / 1e6

@@ -17,15 +17,15 @@ import (
 
 // cli has the flags that all commands share.
 type cli struct {
-	url     string        // URL of the broker
-	client  string        // name of this client in the log
-	tokens  string        // file with the token
-	context string        // name of a saved context
-	saved   *savedContext // the loaded context; nil until the first connect
-	flags   *pflag.FlagSet
-	output  outputFormat
-	field   *selection // nil without --field
-	log     io.Writer  // for the log of leat serve
+	url          string        // URL of the broker
+	client       string        // name of this client in the log
+	tokens       string        // file with the token
+	context      string        // name of a saved context
+	savedContext *savedContext // the loaded context; nil until the first connect
+	flags        *pflag.FlagSet
+	output       outputFormat
+	field        *selection // nil without --field
+	log          io.Writer  // for the log of leat serve
 
 	identity string // fingerprint of the broker URL and credentials that connect last used
 }
@@ -75,19 +75,19 @@ func (c *cli) connect() (*client.Client, error) {
 	if err := c.applyContext(); err != nil {
 		return nil, err
 	}
-	secure, err := tlsConfig(c.saved)
+	secure, err := tlsConfig(c.savedContext)
 	if err != nil {
 		return nil, err
 	}
 	options := client.Options{Client: c.client, Token: strings.TrimSpace(os.Getenv(tokenVariable)), TokenFile: c.tokens, TLS: secure}
 	if options.Token == "" && options.TokenFile == "" {
-		options.Token, options.TokenFile = c.saved.Token, c.saved.TokenFile
+		options.Token, options.TokenFile = c.savedContext.Token, c.savedContext.TokenFile
 	}
 	broker, err := client.New(c.url, options)
 	if err != nil {
 		return nil, &usageError{err: errNoURL}
 	}
-	c.identity = fingerprint(c.url, options, cmp.Or(os.Getenv(certVariable), c.saved.ClientCert))
+	c.identity = fingerprint(c.url, options, cmp.Or(os.Getenv(certVariable), c.savedContext.ClientCert))
 	return broker, nil
 }
 

@@ -66,7 +66,7 @@ func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove 
 	ctx, queue := a.b.Context(), l.channel
 	l.broker, l.payloadOnly = on.http, way == "bare"
 	channel := api.ChannelSpec{}
-	if l.work == benchStream {
+	if l.subcommand == benchStream {
 		channel.Kind = commands.Stream
 	}
 	if eventSourced(workload) {
@@ -171,7 +171,7 @@ func (a *arena) overAMQP(l *load, on *contestant) (remove func()) {
 	for range l.workers {
 		ch := dial()
 		require.NoError(a.b, ch.Confirm(false))
-		if producers <- ch; l.work != benchPublish {
+		if producers <- ch; l.subcommand != benchPublish {
 			ch = dial()
 			require.NoError(a.b, ch.Qos(max(l.batch, l.prefetch), 0, false))
 			consumers <- ch
@@ -229,7 +229,7 @@ func ackEach(ctx context.Context, l *load, ch *amqp.Channel, connected func()) e
 				return amqp.ErrClosed
 			}
 			l.release(1)
-			l.consume.done(1, messageAge(api.Content{Payload: d.Body}))
+			l.consume.recordSuccess(1, messageAge(api.Content{Payload: d.Body}))
 			err = d.Ack(false)
 		}
 	}
@@ -274,7 +274,7 @@ func (a *arena) overSQL(l *load, on *contestant) (remove func()) {
 				l.consume.fail(ctx, err)
 				return
 			}
-			if l.consume.done(len(ids)); len(ids) == 0 {
+			if l.consume.recordSuccess(len(ids)); len(ids) == 0 {
 				wait(ctx, 5*time.Millisecond)
 			}
 		}

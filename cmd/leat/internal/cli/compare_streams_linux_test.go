@@ -74,7 +74,7 @@ func (a *arena) overJetStream(l *load, on *contestant) (remove func()) {
 	l.consumer = func(ctx context.Context, connected func()) {
 		var committed time.Time
 		consuming, err := (<-consumers).Consume(func(m jetstream.Msg) {
-			if l.consume.done(1, messageAge(api.Content{Payload: m.Data()})); time.Since(committed) > peerCommitInterval {
+			if l.consume.recordSuccess(1, messageAge(api.Content{Payload: m.Data()})); time.Since(committed) > peerCommitInterval {
 				committed = time.Now()
 				l.consume.fail(ctx, m.Ack())
 			}
@@ -167,7 +167,7 @@ func (a *arena) overMessageDB(l *load, on *contestant, workload string) (remove 
 				l.consume.fail(ctx, err)
 				return
 			}
-			if l.consume.done(int(read.RowsAffected())); read.RowsAffected() == 0 {
+			if l.consume.recordSuccess(int(read.RowsAffected())); read.RowsAffected() == 0 {
 				wait(ctx, 5*time.Millisecond)
 			}
 		}

@@ -133,7 +133,7 @@ func (s *benchSuite) run(c *cli, cmd *cobra.Command, cases []string) (err error)
 	defer func() { err = errors.Join(err, stop()) }()
 	for range max(s.rounds, 1) {
 		for i, config := range loads {
-			fmt.Fprintf(cmd.ErrOrStderr(), "leat: the case %s runs as leat bench %s\n", cases[i], config.work)
+			fmt.Fprintf(cmd.ErrOrStderr(), "leat: the case %s runs as leat bench %s\n", cases[i], config.subcommand)
 			if err := c.bench(cmd, config); err != nil {
 				return err
 			}
@@ -167,7 +167,7 @@ func (s *benchSuite) load(cmd *cobra.Command, text string) (config benchConfig, 
 	if !known {
 		return config, wrongUsage(cmd, "the deprecated flags have no case %q", name)
 	}
-	config = benchConfig{work: work, workers: 8, batch: 1, size: s.payload, count: s.messages, mode: s.mode, keys: s.keys}
+	config = benchConfig{subcommand: work, workers: 8, batch: 1, size: s.payload, count: s.messages, mode: s.mode, keys: s.keys}
 	if shaped {
 		_, err = fmt.Sscanf(shape+"\n", "%dx%d\n", &config.workers, &config.batch)
 	}

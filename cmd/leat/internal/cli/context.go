@@ -37,10 +37,10 @@ func (c *cli) isSet(name string) bool {
 
 // applyContext fills in the settings that flags and the environment leave unset from the saved context, once.
 func (c *cli) applyContext() error {
-	if c.saved != nil {
+	if c.savedContext != nil {
 		return nil
 	}
-	c.saved = &savedContext{}
+	c.savedContext = &savedContext{}
 	if c.context == "" && c.isSet("url") {
 		return nil
 	}
@@ -57,7 +57,7 @@ func (c *cli) applyContext() error {
 		c.context = ""
 		return nil
 	}
-	c.saved, c.url = &saved, saved.URL
+	c.savedContext, c.url = &saved, saved.URL
 	if !c.isSet("client") {
 		c.client = cmp.Or(saved.Client, c.client)
 	}

@@ -108,7 +108,7 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 		fmt.Fprintln(w, "  start one with: leat serve; or name another with --url or LEAT_URL")
 		return
 	}
-	if fault, next := connectionFault(err); fault != "" && c.saved != nil {
+	if fault, next := connectionFault(err); fault != "" && c.savedContext != nil {
 		fmt.Fprintf(w, "leat: the broker at %s %s\n  %s\n", withoutPassword(c.url), fault, next)
 		return
 	}
