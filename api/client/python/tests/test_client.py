@@ -339,6 +339,8 @@ asyncio.run(main())
 @pytest.mark.parametrize("program", [SYNC, ASYNC], ids=["sync", "async"])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals_let_a_handler_finish(broker: Broker, name: str, program: str, number: signal.Signals) -> None:
+    # A shell starts background jobs with SIGINT ignored, and the program would inherit that.
+    program = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n" + program
     with leat.Client(broker.url) as client:
         client.declare(name)
         client.publish(name, 1)
@@ -348,7 +350,10 @@ def test_signals_let_a_handler_finish(broker: Broker, name: str, program: str, n
         ) as process:
             assert process.stdout and process.stdout.readline() == "began\n"
             process.send_signal(number)
-            output, errors = process.communicate(timeout=30)
+            try:
+                output, errors = process.communicate(timeout=30)
+            finally:
+                process.kill()  # leaving the block waits for the process
         if number == signal.SIGTERM:
             assert (process.returncode, output, errors) == (0, "ended\nleft\n", "")
         else:
