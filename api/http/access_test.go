@@ -708,7 +708,10 @@ func TestAuditedChannels(t *testing.T) {
 	app.must(200, "GET", "/v1/streams/v/keys/unknown", "", header{"Leat-Client": "empty"})
 	app.must(200, "GET", "/v1/streams/v/keys/k?snapshot=7", "", header{"Leat-Client": "outdated"})
 	app.must(422, "GET", "/v1/streams/v/keys/k?basis=x", "", header{"Leat-Client": "refused"})
+	app.must(422, "GET", "/v1/streams/v/keys/k?limit=x", "", header{"Leat-Client": "typo"})
+	app.must(422, "GET", "/v1/streams/v/messages?from=x", "", header{"Leat-Client": "typo"})
 	require.Equal(t, []string{
 		"v readKey app/web", "v readStream app/web", "v readKey app/empty", "v readKey app/outdated", "v readKey app/refused",
+		"v readKey app/typo", "v readStream app/typo",
 	}, reads()[9:])
 }

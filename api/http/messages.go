@@ -177,7 +177,7 @@ func (s *server) noteRead(c *call, id eventstore.MessageID, channels ...string) 
 }
 
 // notePage records the read of a page whose own query has found out whether the channel is audited, which saves other
-// channels a round trip. A query that failed with readErr has not, so the attempt is checked and recorded as usual. The
+// channels a round trip. A read that failed with readErr has not, so the attempt is checked and recorded as usual. The
 // page may be sent only if notePage returns nil.
 func (s *server) notePage(c *call, audited bool, readErr error) error {
 	if !audited && readErr == nil {

@@ -31,10 +31,10 @@ func (s *server) readStream(c *call) error {
 	pattern, patternErr := patternOf(q)
 	limit := q.limit(queries.MaxLimit)
 	if err := errors.Join(q.err, err, patternErr); err != nil {
-		return err
+		return s.notePage(c, false, err)
 	}
 	if err := s.Commands.Touch(c.ctx(), c.name(), 0); err != nil {
-		return err
+		return s.notePage(c, false, err)
 	}
 	page, err := s.Queries.StreamMessages(c.ctx(), c.name(), queries.StreamFilter{Start: start, Pattern: pattern, Limit: limit})
 	if err := s.notePage(c, page.Audited, err); err != nil {

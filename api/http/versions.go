@@ -58,7 +58,7 @@ func (s *server) readKey(c *call) error {
 	}
 	dedupID := q.text("dedupId")
 	if err := s.beginRead(c); err != nil {
-		return err
+		return s.notePage(c, false, err)
 	}
 	page, err := s.Queries.Key(c.ctx(), c.name(), key, filter)
 	if err := s.notePage(c, page.Audited, err); err != nil {
