@@ -35,6 +35,9 @@ func partitioned(t *testing.T) *stream {
 func TestReader(t *testing.T) {
 	t.Parallel()
 	s := partitioned(t)
+	var closed int // the pages begin in closed partitions, and end in active ones
+	require.NoError(t, s.pool.QueryRow(ctx, `select leat_core.close_partitions()`).Scan(&closed))
+	require.Positive(t, closed)
 	for _, test := range []struct {
 		span  int64
 		bytes int

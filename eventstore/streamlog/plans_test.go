@@ -70,6 +70,9 @@ func TestReaderPlans(t *testing.T) {
 		require.Contains(t, node.Index, "channel_id_stream_offset", "%+v", node)
 	}
 	require.LessOrEqual(t, len(pages), 4)
+	for _, node := range s.scans(streamlog.ActivePageSQL, fmt.Sprintf("%d, 2000, 2020, 4000000", s.channel), streamlog.CachedPlanSQL) {
+		require.Contains(t, node.Index, "channel_id_stream_offset", "%+v", node)
+	}
 	for _, node := range s.scans(streamlog.DenseSQL, fmt.Sprintf("array[%d, %d], array[null, null], 1000, %[1]d, %[2]d", position, position+2)) {
 		require.Contains(t, node.Index, "_pkey", "%+v", node)
 		dense++
@@ -88,11 +91,12 @@ type planNode struct {
 }
 
 // scans returns the steps of a plan that read partitions with rows.
-func (s *stream) scans(sql, args string) (found []planNode) {
+func (s *stream) scans(sql, args string, settings ...string) (found []planNode) {
 	s.t.Helper()
 	var text []byte
 	require.NoError(s.t, pgx.BeginFunc(s.t.Context(), s.pool, func(tx pgx.Tx) error {
-		for _, sql := range []string{"set local plan_cache_mode = force_custom_plan", "set local random_page_cost = 1.1", "prepare planned as " + sql} {
+		setup := []string{"set local plan_cache_mode = force_custom_plan", "set local random_page_cost = 1.1", "prepare planned as " + sql}
+		for _, sql := range append(setup, settings...) {
 			if _, err := tx.Exec(s.t.Context(), sql); err != nil {
 				return err
 			}
