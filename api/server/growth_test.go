@@ -37,6 +37,8 @@ func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests
 	r.grow(backlog, size)
 	r.grow(history, 4*size-1) // one portion of data short, because the measured workload adds one
 	before := r.take("", nil)
+	planned := func(runs []cost) bool { return len(runs[0].plans) > 0 }
+	require.True(t, slices.ContainsFunc(slices.Collect(maps.Values(before)), planned), "the meter sees no plans at all")
 	grown := map[string][]string{} // per operation whose cost may grow: the kinds of data that did raise it
 	for _, dimension := range []string{history, backlog, catalog} {
 		if dimension == history {
