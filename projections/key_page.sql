@@ -12,6 +12,7 @@
 --
 --   from_version  the page's first version; 0: the oldest, or the newest if backwards
 --   head, first   the key's highest version, and the lowest that retention has not removed
+--   audited       the stream's policy asks for reads to be recorded
 --
 -- leat_core.key_contents and leat_core.key_basis describe the others. If taken is null, so are basis and valid.
 create function leat_core.key_page(

@@ -51,6 +51,7 @@ const keyMessageSQL = `
                over (page rows between unbounded preceding and 1 preceding), 0) as before`
 
 // keySQL reads a page of a routing key's messages. Each row begins with the state of the key, and there is at least one.
+// It needs no sort: the one row of key_page drives a function scan, which keeps the order of the entries.
 const keySQL = `-- queries.Key
 select m.*
 from (

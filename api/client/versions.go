@@ -18,7 +18,8 @@ type KeyFilter struct {
 	Limit     int // page size, 1 to 1000; 0 is the server's default
 }
 
-// ReadKey returns a page of one routing key's messages in a versioned stream.
+// ReadKey returns a page of one routing key's messages in a versioned stream. Their payloads and headers share one buffer,
+// so copy those that you keep for long.
 func (c *Client) ReadKey(ctx context.Context, stream, key string, f KeyFilter) (api.KeyPage, error) {
 	v := url.Values{}
 	setNumber(v, "from", f.From)
