@@ -61,22 +61,22 @@ func (b *broker) maintenance(config Config) []task {
 }
 
 const (
-	idleInterval = time.Second // no longer than the interval of any task in idleSQL, so that none finds its work later
+	idleInterval = time.Second // no longer than the interval of any task in idleSQL, so that their work is looked for as often
 	idleTTL      = idleInterval + 250*time.Millisecond
 )
 
 // idleSQL names the background tasks, or parts of them, that have no work. A condition may be true without need, but must
-// be true whenever its task has work. leat.views_alive comes first, because a rebuild locks it first.
+// be true whenever its task has work. leat.channels and leat.views_alive come first, in the order in which an upgrade locks them.
 const idleSQL = `-- server.idle
 select array_agg(t.name)
 from (values
-    ('views', not exists (select from leat.views_alive)),
-    ('disk block', exists (select from leat.views_alive v where v.low_until is not null)),
     ('streams', exists (
         select from leat.channels c
         where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0'))),
     ('unused queues', exists (select from leat.channels c where c.deleted_at is null and c.delete_after > '0')
         or exists (select from leat.channels c where c.deleted_at is null and c.durable_stream ? 'expiresAt')),
+    ('views', not exists (select from leat.views_alive)),
+    ('disk block', exists (select from leat.views_alive v where v.low_until is not null)),
     ('consumer registry', exists (select from leat.queue_uses)),
     -- Look beyond the next check, so that the task can set its timer to the exact time.
     ('schedules', exists (select from leat.schedules s where s.next_at < (select clock_timestamp() + '3 s'))),
