@@ -43,9 +43,9 @@ func (h *Holder) String() string {
 	return name
 }
 
-// openAppendSQL finds the open transaction that began appending to the log first. It reads pg_locks: before its first
+// oldestOpenAppendSQL finds the open transaction that began appending to the log first. It reads pg_locks: before its first
 // append, each transaction takes a shared advisory lock on the log's latest position (leat_core.fence).
-const openAppendSQL = `-- eventstore.openAppend
+const oldestOpenAppendSQL = `-- eventstore.openAppend
 select coalesce(l.pid, 0),
        coalesce(a.usename, x.owner, ''),
        coalesce(a.application_name, x.gid, ''),
@@ -71,7 +71,7 @@ limit 1`
 // OpenAppend returns the oldest open transaction that may have appended up to a position.
 // It returns nil if there is none.
 func (s *Store) OpenAppend(ctx context.Context, to Position) (*Holder, error) {
-	rows, err := s.pool.Query(ctx, openAppendSQL, to)
+	rows, err := s.pool.Query(ctx, oldestOpenAppendSQL, to)
 	if err != nil {
 		return nil, FromPg(err)
 	}

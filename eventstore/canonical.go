@@ -116,7 +116,7 @@ type hasher struct {
 }
 
 // add digests an event, and returns its size in bytes, with its payload and headers.
-func (h *hasher) add(row [][]byte, c contents) (size int64) {
+func (h *hasher) add(row [][]byte, c contentDigests) (size int64) {
 	for column, value := range row {
 		size += 4 + int64(len(value))
 		switch column {

@@ -45,11 +45,11 @@ func parseSeal(data []byte) (Seal, error) {
 	return s, err
 }
 
-// Size limits of a seal and its blocks. Tampering can be narrowed down to blockEvents events.
+// Size limits of a seal and its blocks. Tampering can be narrowed down to maxEventsPerBlock events.
 const (
-	sealEvents  = tree.MaxLeaves
-	sealBytes   = 64 << 20
-	blockEvents = 1024
+	maxEventsPerSeal  = tree.MaxLeaves
+	maxBytesPerSeal   = 64 << 20
+	maxEventsPerBlock = 1024
 )
 
 // blockHasher computes one digest per block, a run of consecutive events in the hash chain. Events must be added in log
@@ -61,7 +61,7 @@ type blockHasher struct {
 }
 
 // add adds an event to the block.
-func (b *blockHasher) add(row [][]byte, c contents) {
+func (b *blockHasher) add(row [][]byte, c contentDigests) {
 	b.bytes += b.hasher.add(row, c)
 	b.events++
 }

@@ -15,7 +15,7 @@ import (
 // Selects the Merkle tree segment to sign: the last one, unless the log was restored after it, because the original
 // database may have a different tree of that size. A log without seals has nothing to sign: its segments cover only the
 // events that retention has kept.
-const unsignedSQL = `-- eventstore.unsigned
+const segmentToSignSQL = `-- eventstore.unsigned
 select s.last_position, s.size, s.root, coalesce(s.checkpoint, ''),
        case when o.restored = coalesce(h.restored, 0) then o.origin end, coalesce(o.previous, '')
 from (select s.last_position, s.size, s.root, s.checkpoint from leat.tree_segments s order by s.last_position desc limit 1) s
@@ -23,7 +23,7 @@ left join leat.log_origin o on true
 left join leat.home h on true
 where s.last_position >= coalesce(h.restored, 0) and exists (select from leat_core.last_seal())`
 
-const beginOriginSQL = `-- eventstore.beginOrigin
+const setLogOriginSQL = `-- eventstore.beginOrigin
 insert into leat.log_origin as o (origin, restored)
 values ($1, coalesce((select h.restored from leat.home h), 0))
 on conflict (singleton) do update set origin = excluded.origin, previous = o.origin, restored = excluded.restored
@@ -32,15 +32,15 @@ where o.restored <> excluded.restored`
 const saveCheckpointSQL = `-- eventstore.saveCheckpoint
 update leat.tree_segments s set checkpoint = $2 where s.last_position = $1`
 
-// sign signs a checkpoint (Merkle tree size and root) for the last seal with the current keys. The seal is durable by
+// signCheckpoint signs a checkpoint (Merkle tree size and root) for the last seal with the current keys. The seal is durable by
 // now, so a crash cannot take back what was signed.
-func (s *Store) sign(ctx context.Context) error {
+func (s *Store) signCheckpoint(ctx context.Context) error {
 	if s.KeyFile == "" {
 		return nil
 	}
 	keys, err := evidence.ReadKeys(s.KeyFile)
 	if err == nil {
-		err = s.withIndexScans(ctx, func(tx pgx.Tx) error { return s.signTx(ctx, tx, keys) })
+		err = s.withIndexScans(ctx, func(tx pgx.Tx) error { return s.signCheckpointTx(ctx, tx, keys) })
 	}
 	if err != nil {
 		return fmt.Errorf("sign a checkpoint: %w", FromPg(err))
@@ -48,7 +48,7 @@ func (s *Store) sign(ctx context.Context) error {
 	return nil
 }
 
-func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error {
+func (s *Store) signCheckpointTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error {
 	var (
 		c      evidence.Checkpoint
 		to     Position
@@ -57,21 +57,21 @@ func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error
 		origin *string
 		last   = s.lastSigned.Load() // the last signed checkpoint; loaded first, so it cannot be newer than the query's result
 	)
-	switch err := tx.QueryRow(ctx, unsignedSQL).Scan(&to, &c.Size, &root, &stored, &origin, &c.Previous); {
+	switch err := tx.QueryRow(ctx, segmentToSignSQL).Scan(&to, &c.Size, &root, &stored, &origin, &c.Previous); {
 	case errors.Is(err, pgx.ErrNoRows):
 		return nil
 	case err != nil:
 		return err
 	case origin == nil:
-		if _, err := tx.Exec(ctx, beginOriginSQL, keys.Name()+"/"+strings.ToLower(rand.Text()[:16])); err != nil {
+		if _, err := tx.Exec(ctx, setLogOriginSQL, keys.Name()+"/"+strings.ToLower(rand.Text()[:16])); err != nil {
 			return err
 		}
-		return s.signTx(ctx, tx, keys)
+		return s.signCheckpointTx(ctx, tx, keys)
 	}
 	c.Origin = *origin
 	copy(c.Root[:], root)
 	if last != nil && last.Origin == c.Origin && *last != c {
-		proof, err := (&prover{ctx: ctx, tx: tx, size: c.Size}).consistency(last.Size)
+		proof, err := (&prover{ctx: ctx, tx: tx, treeSize: c.Size}).consistencyProof(last.Size)
 		if err == nil {
 			err = c.Extends(*last, proof)
 		}
@@ -108,7 +108,7 @@ where s.checkpoint is not null
 order by s.last_position desc
 limit 1`
 
-func lastCheckpoint(ctx context.Context, db session) (c SignedCheckpoint, err error) {
+func lastCheckpoint(ctx context.Context, db poolOrTx) (c SignedCheckpoint, err error) {
 	switch err := db.QueryRow(ctx, lastCheckpointSQL).Scan(&c.Text, &c.To); {
 	case errors.Is(err, pgx.ErrNoRows):
 		return c, nil
@@ -132,7 +132,7 @@ func errNoCheckpoint() error {
 // Checkpoint returns the last signed checkpoint. If since is the size of an older one, the result
 // proves that the log has only grown. A broker with a key seals the log if there is no checkpoint yet.
 func (s *Store) Checkpoint(ctx context.Context, since int64) (c SignedCheckpoint, err error) {
-	if err = s.sign(ctx); err == nil {
+	if err = s.signCheckpoint(ctx); err == nil {
 		c, err = lastCheckpoint(ctx, s.pool)
 	}
 	if err == nil && c.Text == "" && s.KeyFile != "" {
@@ -150,8 +150,8 @@ func (s *Store) Checkpoint(ctx context.Context, since int64) (c SignedCheckpoint
 			if seal.Size == c.parsed.Size && seal.Root == c.parsed.Root {
 				c.Digest = seal.Digest.String()
 			}
-			p := &prover{ctx: ctx, tx: tx, size: c.parsed.Size}
-			if c.Consistency, err = p.consistency(since); err == nil {
+			p := &prover{ctx: ctx, tx: tx, treeSize: c.parsed.Size}
+			if c.Consistency, err = p.consistencyProof(since); err == nil {
 				c.SinceTo, err = p.lastPosition(since)
 			}
 			return err

@@ -21,36 +21,36 @@ var errNoCompaction = errors.New("nothing to compact")
 
 // compaction replaces expired partitions by their needed events, in one transaction.
 type compaction struct {
-	tx       pgx.Tx
-	state    *logState
-	previous droppedData
-	next     droppedData
-	parts    []replacement
+	tx           pgx.Tx
+	state        *logState
+	previousDrop logDroppedData
+	nextDrop     logDroppedData
+	replacements []replacementPartition
 
-	unchecked []string // multiranges of the positions whose archive files must be checked first
+	uncheckedRanges []string // multiranges of the positions whose archive files must be checked first
 
-	segments       []expiredSegment // Merkle segments that change
-	records        []Position       // log.resealed events that will be dropped, although kept events need them
-	erasureRecords []tree.Stored    // contents of the dropped log.resealed events, to be appended again
+	segments          []expiredSegment // Merkle segments that change
+	resealedPositions []Position       // log.resealed events that will be dropped, although kept events need them
+	erasureRecords    []tree.Stored    // contents of the dropped log.resealed events, to be appended again
 }
 
-// replacement describes a compacted partition to build: its position range and the events that it keeps. It is a row of
+// replacementPartition describes a compacted partition to build: its position range and the events that it keeps. It is a row of
 // leat_core.plan_compaction.
-type replacement struct {
+type replacementPartition struct {
 	Low, High Position
 	Positions []int64 // positions of the events to keep, in order
 	Forgotten *string
 }
 
 // keeps reports whether the compaction keeps any event between from and to.
-func (r *replacement) keeps(from, to Position) bool {
+func (r *replacementPartition) keeps(from, to Position) bool {
 	i, _ := slices.BinarySearch(r.Positions, int64(from))
 	return i < len(r.Positions) && r.Positions[i] <= int64(to)
 }
 
 func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
 	c.tx = tx
-	for _, step := range []func(context.Context) error{c.lock, c.plan, c.needChecks, c.planTree, c.verify, c.addKeptToTree, c.stage, c.prune, c.swap} {
+	for _, step := range []func(context.Context) error{c.lock, c.plan, c.requireArchiveChecks, c.planTree, c.verify, c.addKeptToTree, c.stagePartitions, c.pruneSegments, c.swapPartitions} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -65,19 +65,19 @@ select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('drop'), 1)
    and pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
    and (not $1 or pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1))`
 
-const sameLogSQL = `-- eventstore.sameLog
+const logUnchangedSQL = `-- eventstore.sameLog
 select coalesce((select b.first_position from leat.log_begin b), 1) = $1 and exists (` + newestSealSQL + `) = $2`
 
 func (c *compaction) lock(ctx context.Context) (err error) {
 	var ours, same bool
 	batch := &pgx.Batch{}
-	batch.Queue(lockCompactionSQL, !c.state.chained).QueryRow(func(row pgx.Row) error { return row.Scan(&ours) })
-	batch.Queue(sameLogSQL, c.state.Begin, c.state.chained).QueryRow(func(row pgx.Row) error { return row.Scan(&same) })
+	batch.Queue(lockCompactionSQL, !c.state.hasHashChain).QueryRow(func(row pgx.Row) error { return row.Scan(&ours) })
+	batch.Queue(logUnchangedSQL, c.state.Begin, c.state.hasHashChain).QueryRow(func(row pgx.Row) error { return row.Scan(&same) })
 	if err := c.tx.SendBatch(ctx, batch).Close(); err != nil || !ours || !same {
 		return cmp.Or(err, errNoCompaction)
 	}
-	c.previous, err = readDropped(ctx, c.tx, nil)
-	c.next.Digest = cmp.Or(c.next.Digest, new(c.previous.sealsBegin().Digest))
+	c.previousDrop, err = readLogDroppedEvent(ctx, c.tx, nil)
+	c.nextDrop.Digest = cmp.Or(c.nextDrop.Digest, new(c.previousDrop.chainStart().Digest))
 	return err
 }
 
@@ -85,70 +85,70 @@ const planCompactionSQL = `-- eventstore.planCompaction
 select p.low, p.high, p.positions, p.forgotten from leat_core.plan_compaction($1) p`
 
 func (c *compaction) plan(ctx context.Context) error {
-	rows, err := c.tx.Query(ctx, planCompactionSQL, c.next.To)
+	rows, err := c.tx.Query(ctx, planCompactionSQL, c.nextDrop.To)
 	if err != nil {
 		return err
 	}
-	if c.parts, err = pgx.CollectRows(rows, pgx.RowToStructByPos[replacement]); err != nil || len(c.parts) == 0 {
+	if c.replacements, err = pgx.CollectRows(rows, pgx.RowToStructByPos[replacementPartition]); err != nil || len(c.replacements) == 0 {
 		return cmp.Or(err, errNoCompaction)
 	}
-	c.next.Forgotten = c.parts[0].Forgotten
-	c.next.Kept = slices.DeleteFunc(slices.Clone(c.previous.Kept), func(b Block) bool { return c.replaces(b.To) })
+	c.nextDrop.Forgotten = c.replacements[0].Forgotten
+	c.nextDrop.Kept = slices.DeleteFunc(slices.Clone(c.previousDrop.Kept), func(b Block) bool { return c.replaces(b.To) })
 	return nil
 }
 
 func (c *compaction) replaces(p Position) bool {
-	return slices.ContainsFunc(c.parts, func(r replacement) bool { return p >= r.Low && p < r.High })
+	return slices.ContainsFunc(c.replacements, func(r replacementPartition) bool { return p >= r.Low && p < r.High })
 }
 
-func (c *compaction) copies(from, to Position) bool {
-	return slices.ContainsFunc(c.parts, func(r replacement) bool { return r.keeps(from, to) }) ||
-		slices.ContainsFunc(c.records, func(p Position) bool { return p >= from && p <= to })
+func (c *compaction) copiesAnyInRange(from, to Position) bool {
+	return slices.ContainsFunc(c.replacements, func(r replacementPartition) bool { return r.keeps(from, to) }) ||
+		slices.ContainsFunc(c.resealedPositions, func(p Position) bool { return p >= from && p <= to })
 }
 
 // verify checks the events to copy against their current digests, so that the new digests cannot hide tampering.
 func (c *compaction) verify(ctx context.Context) error {
-	if !c.state.chained {
+	if !c.state.hasHashChain {
 		return nil
 	}
-	check := chainCheck{End: c.previous.sealsBegin()}
-	for _, block := range c.previous.blocks() {
-		if c.copies(block.from, block.To) {
+	check := chainCheck{End: c.previousDrop.chainStart()}
+	for _, block := range c.previousDrop.keptBlocks() {
+		if c.copiesAnyInRange(block.from, block.To) {
 			if _, err := check.verifyBlocks(ctx, c.tx, []sealedBlock{block}); err != nil {
 				return err
 			}
 		}
 	}
-	for c.copies(check.End.To+1, c.next.To) {
+	for c.copiesAnyInRange(check.End.To+1, c.nextDrop.To) {
 		check = chainCheck{Begin: check.End, End: check.End, Faults: check.Faults}
-		if err := check.verifyUpTo(ctx, c.tx, nil, c.next.To); err != nil {
+		if err := check.verifyUpTo(ctx, c.tx, nil, c.nextDrop.To); err != nil {
 			return err
 		}
 		if check.End == check.Begin {
-			check.fault(ChainFault{From: check.End.To + 1, To: c.next.To, Detail: "they have no valid seal"})
+			check.addFault(ChainFault{From: check.End.To + 1, To: c.nextDrop.To, Detail: "they have no valid seal"})
 			break
 		}
 	}
 	for _, f := range check.Faults {
-		if c.copies(f.From, f.To) {
+		if c.copiesAnyInRange(f.From, f.To) {
 			return fmt.Errorf("positions %d to %d have needed events, but differ from their seal (see leat verify --chain): %s", f.From, f.To, f.Detail)
 		}
 	}
 	return nil
 }
 
-// mergeEvents is the number of events below which a compacted partition is merged with the next. Otherwise a few dead
+// minEventsPerPartition is the number of events below which a compacted partition is merged with the next. Otherwise a few dead
 // letters a day would keep every partition of the log alive.
-const mergeEvents = 10_000
+const minEventsPerPartition = 10_000
 
 // mergedPartitions returns the compacted partitions to create. It omits empty ones, and merges a small one with the next unless a
 // partition that is not being replaced lies between them.
-func (c *compaction) mergedPartitions() (tables []replacement) {
-	for _, part := range c.parts {
+func (c *compaction) mergedPartitions() (tables []replacementPartition) {
+	for _, part := range c.replacements {
 		if len(part.Positions) == 0 {
 			continue
 		}
-		if n := len(tables) - 1; n >= 0 && len(tables[n].Positions) < mergeEvents && !c.remainsBetween(tables[n].High, part.Low) {
+		if n := len(tables) - 1; n >= 0 && len(tables[n].Positions) < minEventsPerPartition && !c.keepsPartitionBetween(tables[n].High, part.Low) {
 			tables[n].High, tables[n].Positions = part.High, slices.Concat(tables[n].Positions, part.Positions)
 		} else {
 			tables = append(tables, part)
@@ -157,11 +157,11 @@ func (c *compaction) mergedPartitions() (tables []replacement) {
 	return tables
 }
 
-func (c *compaction) remainsBetween(low, high Position) bool {
+func (c *compaction) keepsPartitionBetween(low, high Position) bool {
 	return slices.ContainsFunc(c.state.Partitions, func(p LogPartition) bool { return p.Low >= low && p.Low < high && !c.replaces(p.Low) })
 }
 
-func (c *compaction) stage(ctx context.Context) error {
+func (c *compaction) stagePartitions(ctx context.Context) error {
 	for _, table := range c.mergedPartitions() {
 		if err := c.stagePartition(ctx, table); err != nil {
 			return err
@@ -170,7 +170,7 @@ func (c *compaction) stage(ctx context.Context) error {
 			return err
 		}
 	}
-	slices.SortFunc(c.next.Kept, func(a, b Block) int { return cmp.Compare(a.To, b.To) })
+	slices.SortFunc(c.nextDrop.Kept, func(a, b Block) int { return cmp.Compare(a.To, b.To) })
 	return nil
 }
 
@@ -180,7 +180,7 @@ select leat_core.pack_partition($1)`
 const stagePartitionSQL = `-- eventstore.stagePartition
 select leat_core.stage_partition($1, $2)`
 
-func (c *compaction) stagePartition(ctx context.Context, part replacement) error {
+func (c *compaction) stagePartition(ctx context.Context, part replacementPartition) error {
 	var table string
 	if err := c.tx.QueryRow(ctx, stagePartitionSQL, part.Low, part.High).Scan(&table); err != nil {
 		return err
@@ -192,7 +192,7 @@ func (c *compaction) stagePartition(ctx context.Context, part replacement) error
 	var b blockHasher
 	for rest := part.Positions; len(rest) > 0; {
 		var last Position
-		err := c.copyEvents(ctx, table, rest[:min(len(rest), blockEvents)], func(row [][]byte) (err error) {
+		err := c.copyEvents(ctx, table, rest[:min(len(rest), maxEventsPerBlock)], func(row [][]byte) (err error) {
 			if last, err = positionOf(row); err != nil || int64(last) != rest[0] {
 				return cmp.Or(err, fmt.Errorf("event %d is missing", rest[0]))
 			}
@@ -201,8 +201,8 @@ func (c *compaction) stagePartition(ctx context.Context, part replacement) error
 			// Avoid ending a hash chain block inside a Merkle tree segment: archive files are split at block
 			// boundaries, and must contain whole segments.
 			s := d.segments.At(last)
-			if len(rest) == 0 || (b.events >= sealEvents || b.bytes >= sealBytes) && (s == nil || Position(rest[0]) > s.To) {
-				c.next.Kept, b.bytes = append(c.next.Kept, b.finishBlock(last)), 0
+			if len(rest) == 0 || (b.events >= maxEventsPerSeal || b.bytes >= maxBytesPerSeal) && (s == nil || Position(rest[0]) > s.To) {
+				c.nextDrop.Kept, b.bytes = append(c.nextDrop.Kept, b.finishBlock(last)), 0
 			}
 			return nil
 		})
@@ -265,30 +265,30 @@ select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
 const pauseSnapshotsSQL = `-- eventstore.pauseSnapshots
 select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('snapshots'), 1)`
 
-// swap replaces the expired partitions with the compacted ones. It is the only step that locks the log.
-func (c *compaction) swap(ctx context.Context) error {
+// swapPartitions replaces the expired partitions with the compacted ones. It is the only step that locks the log.
+func (c *compaction) swapPartitions(ctx context.Context) error {
 	var base string // state at the log's new start; read after planning, to cover all dropped trimmed messages
-	if err := c.tx.QueryRow(ctx, logBaseSQL, c.next.To).Scan(&base); err != nil {
+	if err := c.tx.QueryRow(ctx, logBaseSQL, c.nextDrop.To).Scan(&base); err != nil {
 		return err
 	}
 	var lows []int64
 	tables := []string{"leat.events"}
 	for _, p := range c.state.Partitions {
 		if c.replaces(p.Low) {
-			c.next.Bytes += p.Bytes
+			c.nextDrop.Bytes += p.Bytes
 			lows, tables = append(lows, int64(p.Low)), append(tables, "leat."+p.Name)
 		}
 	}
-	data, err := json.Marshal(c.next)
+	data, err := json.Marshal(c.nextDrop)
 	if err != nil {
 		return err
 	}
 	if _, err := c.tx.Exec(ctx, pauseSnapshotsSQL); err != nil {
 		return err
 	}
-	return exclusive(ctx, c.tx, retentionWait, tables, func(tx pgx.Tx) error {
+	return withExclusiveLock(ctx, c.tx, retentionLockWait, tables, func(tx pgx.Tx) error {
 		var event *Position
-		if err := tx.QueryRow(ctx, dropLogSQL, c.next.To, c.state.pinnedAt, lows, string(data), base).Scan(&event); err != nil || event == nil {
+		if err := tx.QueryRow(ctx, dropLogSQL, c.nextDrop.To, c.state.pinnedAt, lows, string(data), base).Scan(&event); err != nil || event == nil {
 			return cmp.Or(err, errNoCompaction)
 		}
 		return c.reappendErasures(ctx, tx)

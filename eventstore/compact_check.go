@@ -8,13 +8,13 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// errUnchecked means that a compaction has to wait for a check of the continuous archive. It would drop events that an
+// errArchiveUnchecked means that a compaction has to wait for a check of the continuous archive. It would drop events that an
 // earlier compaction has kept, and their files may have been damaged since.
-var errUnchecked = errors.New("the archive files of kept events are not checked")
+var errArchiveUnchecked = errors.New("the archive files of kept events are not checked")
 
-// uncheckedSQL returns ranges that cover the events from $1 to before $2, except those that stay ($3) and those whose
+// uncheckedRangesSQL returns ranges that cover the events from $1 to before $2, except those that stay ($3) and those whose
 // files are checked. It returns null if there are none. Nearby events share a range, which keeps the result small.
-const uncheckedSQL = `-- eventstore.unchecked
+const uncheckedRangesSQL = `-- eventstore.unchecked
 select nullif(range_agg(g.positions) - coalesce(
            (select a.checked_kept from leat.archiver a join leat.log_begin b on b.event = a.kept_by), '{}'), '{}')::text
 from (
@@ -23,23 +23,23 @@ from (
     group by l.position / 1024
 ) g`
 
-// needChecks returns errUnchecked unless the archiver has checked the files of all events that leave compacted
+// requireArchiveChecks returns errArchiveUnchecked unless the archiver has checked the files of all events that leave compacted
 // partitions. The files of the other partitions are checked before a compaction begins.
-func (c *compaction) needChecks(ctx context.Context) error {
-	for _, part := range c.parts {
+func (c *compaction) requireArchiveChecks(ctx context.Context) error {
+	for _, part := range c.replacements {
 		if c.state.archivedTo == nil || part.High > c.state.Begin {
 			continue
 		}
 		var ranges *string
-		if err := c.tx.QueryRow(ctx, uncheckedSQL, pgx.QueryExecModeCacheDescribe, part.Low, part.High, part.Positions).Scan(&ranges); err != nil {
+		if err := c.tx.QueryRow(ctx, uncheckedRangesSQL, pgx.QueryExecModeCacheDescribe, part.Low, part.High, part.Positions).Scan(&ranges); err != nil {
 			return err
 		}
 		if ranges != nil {
-			c.unchecked = append(c.unchecked, *ranges)
+			c.uncheckedRanges = append(c.uncheckedRanges, *ranges)
 		}
 	}
-	if len(c.unchecked) > 0 {
-		return errUnchecked
+	if len(c.uncheckedRanges) > 0 {
+		return errArchiveUnchecked
 	}
 	return nil
 }
@@ -53,19 +53,19 @@ set wanted_kept = (select range_agg(r) from unnest($1::text[]) t, unnest(t::int8
     kept_by = b.event
 from leat.log_begin b`
 
-// wantChecks asks for the checks that a compaction lacks, and returns errUnchecked.
-func (r *Retention) wantChecks(ctx context.Context, c *compaction) error {
-	if _, err := r.Store.pool.Exec(ctx, requestKeptCheckSQL, c.unchecked); err != nil {
+// requestArchiveChecks asks for the checks that a compaction lacks, and returns errArchiveUnchecked.
+func (r *Retention) requestArchiveChecks(ctx context.Context, c *compaction) error {
+	if _, err := r.Store.pool.Exec(ctx, requestKeptCheckSQL, c.uncheckedRanges); err != nil {
 		return fmt.Errorf("ask for a check of the archive: %w", FromPg(err))
 	}
-	return errUnchecked
+	return errArchiveUnchecked
 }
 
-// dropChecked runs one compaction. If this broker archives, it also runs the checks that the compaction waits for.
-func (r *Retention) dropChecked(ctx context.Context) (Position, error) {
+// checkArchiveAndCompact runs one compaction. If this broker archives, it also runs the checks that the compaction waits for.
+func (r *Retention) checkArchiveAndCompact(ctx context.Context) (Position, error) {
 	checker := r.Store.ArchiveChecker
 	to, err := r.compactOnce(ctx, checker != nil)
-	for errors.Is(err, errUnchecked) {
+	for errors.Is(err, errArchiveUnchecked) {
 		if checker == nil {
 			return 0, nil
 		}

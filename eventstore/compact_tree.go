@@ -23,7 +23,7 @@ order by s.last_position`
 
 // planTree finds the Merkle tree segments that lose events or erasure records in this compaction.
 func (c *compaction) planTree(ctx context.Context) error {
-	rows, err := c.tx.Query(ctx, expiredSegmentsSQL, c.next.To)
+	rows, err := c.tx.Query(ctx, expiredSegmentsSQL, c.nextDrop.To)
 	if err != nil {
 		return err
 	}
@@ -33,8 +33,8 @@ func (c *compaction) planTree(ctx context.Context) error {
 		if !c.replaces(s.To) && len(lost) == 0 {
 			continue
 		}
-		if c.segments = append(c.segments, s); !c.replaces(s.To) || c.copies(s.From, s.To) {
-			c.records = append(c.records, lost...)
+		if c.segments = append(c.segments, s); !c.replaces(s.To) || c.copiesAnyInRange(s.From, s.To) {
+			c.resealedPositions = append(c.resealedPositions, lost...)
 		}
 	}
 	return err
@@ -45,10 +45,10 @@ update leat.tree_segments s
 set members = $2, hashes = $3, salts = $4, channels = case when $2 = ''::bytea then '{}' else s.channels end, resealed = '{}'
 where s.last_position = $1`
 
-// prune keeps the hashes that prove the remaining events, and destroys the salts of the others.
-func (c *compaction) prune(ctx context.Context) error {
+// pruneSegments keeps the hashes that prove the remaining events, and destroys the salts of the others.
+func (c *compaction) pruneSegments(ctx context.Context) error {
 	for _, expired := range c.segments {
-		list, err := querySegments(ctx, c.tx, segmentsOfSQL, []int64{int64(expired.To)})
+		list, err := querySegments(ctx, c.tx, segmentsAtPositionsSQL, []int64{int64(expired.To)})
 		if err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func (c *compaction) pruneSegment(ctx context.Context, s *tree.Segment) error {
 		kept   []Position
 		leaves []int64
 	)
-	for _, part := range c.parts {
+	for _, part := range c.replacements {
 		i, _ := slices.BinarySearch(part.Positions, int64(s.From))
 		for ; i < len(part.Positions) && part.Positions[i] <= int64(s.To); i++ {
 			if index, member := s.Index(Position(part.Positions[i])); member {
@@ -83,7 +83,7 @@ func (c *compaction) pruneSegment(ctx context.Context, s *tree.Segment) error {
 			}
 		}
 	}
-	if err := hashGroups(ctx, c.tx, s, leaves); err != nil {
+	if err := hashLeafGroups(ctx, c.tx, s, leaves); err != nil {
 		return err
 	}
 	return s.Prune(kept)
@@ -102,8 +102,8 @@ func (c *compaction) reappendErasures(ctx context.Context, tx pgx.Tx) error {
 // addKeptToTree adds the newly kept events to the Merkle tree if the log has no hash chain, so that their digests are salted
 // too.
 func (c *compaction) addKeptToTree(ctx context.Context) error {
-	for _, part := range c.parts {
-		if c.state.chained || part.High <= c.state.Begin || len(part.Positions) == 0 {
+	for _, part := range c.replacements {
+		if c.state.hasHashChain || part.High <= c.state.Begin || len(part.Positions) == 0 {
 			continue
 		}
 		names, err := channelNames(ctx, c.tx, part.Low-1, part.High-1, nil)
@@ -115,7 +115,7 @@ func (c *compaction) addKeptToTree(ctx context.Context) error {
 			for i, p := range chunk {
 				positions[i] = Position(p)
 			}
-			g, unused := treeAppender{names: names}, blockHasher{}
+			g, unused := treeAppender{channelNames: names}, blockHasher{}
 			err := g.begin(ctx, c.tx, positions[0])
 			if err == nil {
 				err = readEvents(ctx, c.tx, positions, func(_ Position, row [][]byte) error { g.add(&unused, row); return nil })

@@ -8,25 +8,25 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// contents are the digests of an event's payload and headers; nil stands for null. The chain
+// contentDigests are the digests of an event's payload and headers; nil stands for null. The chain
 // covers these digests instead of the payload and the headers. So a message may be erased, and
 // the chain still proves everything else.
-type contents struct{ payload, headers []byte }
+type contentDigests struct{ payload, headers []byte }
 
-func contentsOf(row [][]byte) (c contents) {
+func contentDigestsOf(row [][]byte) (c contentDigests) {
 	if payload := row[payloadColumn]; payload != nil {
 		sum := sha256.Sum256(payload)
 		c.payload = sum[:]
 	}
-	if headers := textOf(row[headersColumn]); headers != nil {
+	if headers := jsonbText(row[headersColumn]); headers != nil {
 		sum := sha256.Sum256(headers)
 		c.headers = sum[:]
 	}
 	return c
 }
 
-// textOf returns the text of a jsonb. Its binary form begins with the byte of a version.
-func textOf(jsonb []byte) []byte {
+// jsonbText returns the text of a jsonb. Its binary form begins with the byte of a version.
+func jsonbText(jsonb []byte) []byte {
 	if len(jsonb) == 0 {
 		return nil
 	}
@@ -37,8 +37,8 @@ func textOf(jsonb []byte) []byte {
 type erasures map[Position]erasure
 
 type erasure struct {
-	event    Position // the message.erased event
-	contents contents
+	event   Position // the message.erased event
+	digests contentDigests
 }
 
 // erasuresSQL reads the recorded payload and header digests of erased messages. It skips messages that existed only in
@@ -71,7 +71,7 @@ func readErasures(ctx context.Context, tx pgx.Tx, after, to Position) (erasures,
 		id  Position
 		one erasure
 	)
-	_, err = pgx.ForEachRow(rows, []any{&id, &one.event, &one.contents.payload, &one.contents.headers}, func() error {
+	_, err = pgx.ForEachRow(rows, []any{&id, &one.event, &one.digests.payload, &one.digests.headers}, func() error {
 		all[id] = one
 		one = erasure{}
 		return nil
@@ -79,17 +79,17 @@ func readErasures(ctx context.Context, tx pgx.Tx, after, to Position) (erasures,
 	return all, err
 }
 
-// contentsOf returns the digests of an event's payload and headers. For an erased message, they come from its
+// contentDigestsOf returns the digests of an event's payload and headers. For an erased message, they come from its
 // message.erased event, and fault reports any content that has been written in their place.
-func (all erasures) contentsOf(position Position, row [][]byte) (c contents, fault string) {
+func (all erasures) contentDigestsOf(position Position, row [][]byte) (c contentDigests, fault string) {
 	gone, erased := all[position]
 	if !erased {
-		return contentsOf(row), ""
+		return contentDigestsOf(row), ""
 	}
 	if row[payloadColumn] != nil {
 		fault = fmt.Sprintf("the message was erased by event %d, but it has a payload", gone.event)
-	} else if string(textOf(row[headersColumn])) != fmt.Sprintf(`{"leat-erased": %d}`, gone.event) {
+	} else if string(jsonbText(row[headersColumn])) != fmt.Sprintf(`{"leat-erased": %d}`, gone.event) {
 		fault = fmt.Sprintf("the message was erased by event %d, but it has other headers than leat-erased", gone.event)
 	}
-	return gone.contents, fault
+	return gone.digests, fault
 }

@@ -44,10 +44,10 @@ const (
 	QueueOverflow    = "queue_full"        // the queue made room for newer messages
 )
 
-var deathReasons = []string{Rejected, NonRetryable, RetriesExhausted, TimeOver, CircuitOpen, QueueOverflow}
+var deadLetterReasons = []string{Rejected, NonRetryable, RetriesExhausted, TimeOver, CircuitOpen, QueueOverflow}
 
 // DeathReasons lists all reasons.
-func DeathReasons() []string { return slices.Clone(deathReasons) }
+func DeathReasons() []string { return slices.Clone(deadLetterReasons) }
 
 // IsDeathReason reports whether text is one of DeathReasons.
-func IsDeathReason(text string) bool { return slices.Contains(deathReasons, text) }
+func IsDeathReason(text string) bool { return slices.Contains(deadLetterReasons, text) }

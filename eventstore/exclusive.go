@@ -14,11 +14,11 @@ import (
 // at once.
 const (
 	exclusiveLockTimeout   = `set local lock_timeout = '250ms'`
-	tableUsersPollInterval = 50 * time.Millisecond
+	lockHolderPollInterval = 50 * time.Millisecond
 )
 
 // Transactions are identified by their virtual id, which every role may see.
-const usersSQL = `-- eventstore.users
+const tableLockHoldersSQL = `-- eventstore.users
 select l.virtualtransaction,
        'leat.' || min(c.relname),
        coalesce(l.pid, 0),
@@ -34,8 +34,8 @@ where l.locktype = 'relation'
   and ($2::text[] is null or l.virtualtransaction = any ($2))
 group by 1, 3`
 
-// tableUser is a transaction that uses a table.
-type tableUser struct {
+// tableLockHolder is a transaction that uses a table.
+type tableLockHolder struct {
 	Transaction string
 	Table       string // one of the tables that the transaction uses
 	PID         int
@@ -43,8 +43,8 @@ type tableUser struct {
 	Visible     bool // the current role may read pg_stat_activity
 }
 
-// oldestUserSQL avoids leat_core.activity, because it also runs before a migration, when that may not exist yet.
-const oldestUserSQL = `-- eventstore.oldestUser
+// oldestLockHolderSQL avoids leat_core.activity, because it also runs before a migration, when that may not exist yet.
+const oldestLockHolderSQL = `-- eventstore.oldestUser
 select u.n - 1, coalesce(a.usename, ''), coalesce(a.application_name, ''), coalesce(a.state, ''), a.xact_start
 from unnest($1::integer[]) with ordinality u (pid, n)
 left join pg_catalog.pg_stat_activity a on a.pid = u.pid
@@ -52,7 +52,7 @@ order by a.xact_start
 limit 1`
 
 // tablesInUseError returns an error that identifies the oldest of the open transactions that block an exclusive table lock.
-func tablesInUseError(ctx context.Context, pool session, open []*tableUser) error {
+func tablesInUseError(ctx context.Context, pool poolOrTx, open []*tableLockHolder) error {
 	var (
 		oldest int
 		h      Holder
@@ -62,13 +62,13 @@ func tablesInUseError(ctx context.Context, pool session, open []*tableUser) erro
 		for i, u := range open {
 			pids[i] = u.PID
 		}
-		if err := pool.QueryRow(ctx, oldestUserSQL, pids).Scan(&oldest, &h.User, &h.Application, &h.State, &h.Since); err != nil {
+		if err := pool.QueryRow(ctx, oldestLockHolderSQL, pids).Scan(&oldest, &h.User, &h.Application, &h.State, &h.Since); err != nil {
 			return err
 		}
 	}
 	h.PID, h.Database = open[oldest].PID, open[oldest].Database
 	e := NewError(Busy, "An open transaction uses %s: %s. End it, or wait longer.", open[oldest].Table, &h)
-	e.RetryAfter = retryBusy
+	e.RetryAfter = retryAfterBusy
 	return e
 }
 
@@ -76,22 +76,22 @@ func tablesInUseError(ctx context.Context, pool session, open []*tableUser) erro
 // requesting a lock, for the transactions that currently use them, so that no others queue behind it. If wait expires,
 // the error names the blocking session.
 func Exclusive(ctx context.Context, pool *pgxpool.Pool, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
-	return exclusive(ctx, pool, wait, tables, do)
+	return withExclusiveLock(ctx, pool, wait, tables, do)
 }
 
-// session is a pool or a transaction.
-type session interface {
+// poolOrTx is a pool or a transaction.
+type poolOrTx interface {
 	Begin(ctx context.Context) (pgx.Tx, error)
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
 	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
 }
 
-// exclusive implements Exclusive. It also accepts a transaction instead of a pool, in which case each attempt to get
+// withExclusiveLock implements Exclusive. It also accepts a transaction instead of a pool, in which case each attempt to get
 // the locks runs in a savepoint.
-func exclusive(ctx context.Context, pool session, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
+func withExclusiveLock(ctx context.Context, pool poolOrTx, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
 	end := time.Now().Add(wait)
 	for {
-		if err := awaitUsers(ctx, pool, end, tables); err != nil {
+		if err := awaitLockHolders(ctx, pool, end, tables); err != nil {
 			return err
 		}
 		err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
@@ -104,7 +104,7 @@ func exclusive(ctx context.Context, pool session, wait time.Duration, tables []s
 			return err
 		}
 		if time.Now().After(end) {
-			return cmp.Or(awaitUsers(ctx, pool, end, tables), err)
+			return cmp.Or(awaitLockHolders(ctx, pool, end, tables), err)
 		}
 	}
 }
@@ -112,19 +112,19 @@ func exclusive(ctx context.Context, pool session, wait time.Duration, tables []s
 // AwaitUnused waits for all transactions that currently use a table in the schema leat. If wait expires, the error
 // names the blocking session.
 func AwaitUnused(ctx context.Context, pool *pgxpool.Pool, wait time.Duration) error {
-	return awaitUsers(ctx, pool, time.Now().Add(wait), nil)
+	return awaitLockHolders(ctx, pool, time.Now().Add(wait), nil)
 }
 
-// awaitUsers waits for transactions that use the tables now, but not for later ones.
+// awaitLockHolders waits for transactions that use the tables now, but not for later ones.
 // Without tables it waits for the users of all tables.
-func awaitUsers(ctx context.Context, pool session, end time.Time, tables []string) error {
+func awaitLockHolders(ctx context.Context, pool poolOrTx, end time.Time, tables []string) error {
 	var known []string // ids of the transactions to wait for; nil: all
 	for {
-		rows, err := pool.Query(ctx, usersSQL, tables, known)
+		rows, err := pool.Query(ctx, tableLockHoldersSQL, tables, known)
 		if err != nil {
 			return err
 		}
-		open, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[tableUser])
+		open, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[tableLockHolder])
 		if err != nil || len(open) == 0 {
 			return err
 		}
@@ -138,7 +138,7 @@ func awaitUsers(ctx context.Context, pool session, end time.Time, tables []strin
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(tableUsersPollInterval):
+		case <-time.After(lockHolderPollInterval):
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (s *Store) PruneLastSegment(ctx context.Context, keep ...Position) error {
 			return err
 		}
 		last := list[0]
-		if err := hashGroups(ctx, tx, last, []int64{last.First}); err != nil {
+		if err := hashLeafGroups(ctx, tx, last, []int64{last.First}); err != nil {
 			return err
 		}
 		if err := last.Prune(keep); err != nil {

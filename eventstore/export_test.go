@@ -9,13 +9,13 @@ import (
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		makePartitionsSQL, extendLogSQL, closePartitionsSQL, endPartitionSQL, logSizeSQL, databaseSizeSQL, usersSQL, oldestUserSQL, noticeRestoreSQL, durablePositionSQL, trimGapsSQL, settledPositionSQL, openAppendSQL, behindSettledSQL,
-		readRangeSQL, logSettingsSQL, trySealSQL, unsealedSQL, appendSealSQL, sealsSQL, keepLogSQL, lastSealSQL,
-		appendResealedSQL, sealOfSQL, format1EndSQL, insertSealSQL, markFormat1SQL, notResealedSQL, renumberSQL, resealedBlockSQL, transactionsSQL,
-		segmentsSQL, segmentsOfSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedSQL, recordRewritesSQL,
-		expiredSegmentsSQL, pruneSegmentSQL, rootsSQL, unsignedSQL, beginOriginSQL, saveCheckpointSQL, lastCheckpointSQL, declarationsSQL,
-		spansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeFromSQL,
-		droppedSQL, anySealSQL, acceptKeptSQL, lockCompactionSQL, sameLogSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, retentionDueSQL, firstPositionSQL, pruneHistorySQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, takeSnapshotSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealAtSQL, erasuresSQL, findArchiveSQL, noteArchiveSQL, takeOverArchiveSQL, wantCheckSQL, uncheckedSQL, requestKeptCheckSQL, checkDiskSQL, notifyBrokersSQL, registerBrokerSQL, leaveSQL, localSQL, markSQL, replayedSQL,
+		makePartitionsSQL, extendLogSQL, closePartitionsSQL, endPartitionSQL, logSizeSQL, databaseSizeSQL, tableLockHoldersSQL, oldestLockHolderSQL, detectRestoreSQL, durablePositionSQL, trimGapsSQL, settledPositionSQL, oldestOpenAppendSQL, firstUnsettledTimeSQL,
+		readRangeSQL, forceIndexScansSQL, trySealLockSQL, nextUnsealedRangeSQL, appendSealSQL, sealsSQL, blockPartitionDropsSQL, lastSealSQL,
+		appendResealedSQL, sealOfSQL, format1EndSQL, insertSealSQL, markFormat1SQL, sealsToRehashSQL, renumberChannelsSQL, resealedBlockSQL, transactionsSQL,
+		segmentsSQL, segmentsAtPositionsSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedPositionsSQL, recordRewritesSQL,
+		expiredSegmentsSQL, pruneSegmentSQL, rootsSQL, segmentToSignSQL, setLogOriginSQL, saveCheckpointSQL, lastCheckpointSQL, channelDeclarationsSQL,
+		partitionSpansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeStartSQL,
+		logDroppedEventSQL, anySealSQL, overwriteKeptDigestsSQL, lockCompactionSQL, logUnchangedSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, retentionDueSQL, firstPositionSQL, pruneHistorySQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, takeSnapshotSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealUnchangedSQL, erasuresSQL, findArchiveSQL, appendLogArchivedSQL, takeOverArchiveSQL, requestArchiveCheckSQL, uncheckedRangesSQL, requestKeptCheckSQL, checkDiskSQL, notifyBrokersSQL, registerBrokerSQL, deregisterBrokerSQL, localSyncCommitSQL, writeReplayMarkerSQL, lastReplayedMarkerSQL,
 	}
 }
 

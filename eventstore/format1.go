@@ -23,7 +23,7 @@ func (b *blockHasher) addFormat1(row [][]byte) {
 	old := [columnCount][]byte(row)
 	if rest, renamed := bytes.CutPrefix(row[kindColumn], []byte("republish.")); renamed {
 		old[kindColumn] = append([]byte("replay."), rest...)
-	} else if bytes.HasPrefix(textOf(row[dataColumn]), []byte(`{"to":`)) {
+	} else if bytes.HasPrefix(jsonbText(row[dataColumn]), []byte(`{"to":`)) {
 		// Format 1 hashed a redrive as message.recovered. Swap the two kinds rather than merge them, so that tampering
 		// that turns one into the other still changes the digest.
 		switch Kind(row[kindColumn]) {
@@ -33,7 +33,7 @@ func (b *blockHasher) addFormat1(row [][]byte) {
 			old[kindColumn] = []byte(MessageRedriven)
 		}
 	}
-	b.add(old[:], contents{payload: row[payloadColumn], headers: row[headersColumn]})
+	b.add(old[:], contentDigests{payload: row[payloadColumn], headers: row[headersColumn]})
 }
 
 // resealedData is the data of a log.resealed event.
@@ -106,7 +106,7 @@ func (s *Store) PrepareErasure(ctx context.Context) error {
 	return nil
 }
 
-const notResealedSQL = `-- eventstore.notResealed
+const sealsToRehashSQL = `-- eventstore.notResealed
 select e.data, e.position
 from leat.events e
 where exists (select from leat.format1_log)
@@ -127,7 +127,7 @@ select leat_core.append('log.resealed', null, 'leat', '{}', $1)`
 // resealTx rehashes the next batch of format 1 hash chain seals, and records the new digests in a log.resealed event.
 // It reports whether there were any such seals. If two sessions do this at once, the first event wins.
 func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
-	rows, err := tx.Query(ctx, notResealedSQL)
+	rows, err := tx.Query(ctx, sealsToRehashSQL)
 	if err != nil {
 		return false, err
 	}
@@ -143,7 +143,7 @@ func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
 		var old, current blockHasher
 		err := readRange(ctx, tx, block.from-1, block.To, 0, func(row [][]byte) error {
 			old.addFormat1(row)
-			current.add(row, contentsOf(row))
+			current.add(row, contentDigestsOf(row))
 			return nil
 		})
 		if err != nil {

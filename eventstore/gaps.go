@@ -18,7 +18,7 @@ func (s *Store) TrimGaps(ctx context.Context) error {
 	if err := s.pool.QueryRow(ctx, trimGapsSQL).Scan(&gaps); err != nil {
 		return fmt.Errorf("look for gaps of the log: %w", FromPg(err))
 	}
-	if before := s.gaps.Swap(&gaps); gaps != "" && (before == nil || *before != gaps) {
+	if before := s.lastSeenLogGaps.Swap(&gaps); gaps != "" && (before == nil || *before != gaps) {
 		s.logger().Error("positions are missing from the log, though retention has not dropped them: their partitions were dropped or detached by hand, or a restore has skipped them",
 			"positions", gaps)
 	}

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// headPause is the shortest time between two queries for the position up to which the log is safe to read.
-	headPause = 20 * time.Millisecond
+	// minHeadPollInterval is the shortest time between two queries for the position up to which the log is safe to read.
+	minHeadPollInterval = 20 * time.Millisecond
 )
 
 // Head tells readers of the log when the settled position (up to which no append is still open) has advanced. It
@@ -48,8 +48,8 @@ func (h *Head) wake() {
 // Wait blocks until the log is durable and settled (no append is still open) beyond after, and returns the position up
 // to which it is. If the context ends first, it returns the context's error.
 func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
-	h.join(1)
-	defer h.join(-1)
+	h.addWaiters(1)
+	defer h.addWaiters(-1)
 	h.wake() // catch events appended before this reader registered
 	for {
 		h.mu.Lock()
@@ -66,7 +66,7 @@ func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
 	}
 }
 
-func (h *Head) join(n int) {
+func (h *Head) addWaiters(n int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.waiting += n
@@ -93,9 +93,9 @@ func (h *Head) Run(ctx context.Context) error {
 		settled, err := h.store.ReplicatedPosition(asking)
 		cancel()
 		if err == nil {
-			h.move(settled)
+			h.setSettled(settled)
 		}
-		if !supervise.Sleep(ctx, headPause) {
+		if !supervise.Sleep(ctx, minHeadPollInterval) {
 			return nil
 		}
 		task.Report(err)
@@ -108,7 +108,7 @@ func (h *Head) hasWaiters() bool {
 	return h.waiting > 0
 }
 
-func (h *Head) move(settled Position) {
+func (h *Head) setSettled(settled Position) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if settled != h.settled && h.waiting > 0 { // the position can go backwards after a failover that lost events

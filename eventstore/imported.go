@@ -29,7 +29,7 @@ insert into leat.format1_log (last_position) select $1::bigint where $1::bigint 
 // channel IDs, so the import guesses them. VerifyTx corrects those guesses where the sealed digests reveal the right
 // IDs.
 func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, error) {
-	if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
+	if _, err := tx.Exec(ctx, forceIndexScansSQL); err != nil {
 		return nil, err
 	}
 	if _, err := tx.Exec(ctx, markFormat1SQL, l.Format1End); err != nil {
@@ -48,7 +48,7 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 		last.To, last.Digest = l.Begin.To, l.Begin.Digest
 	}
 	tail := Seal{From: last.To + 1, To: l.End.To, Previous: last.Digest, Digest: l.End.Digest, Position: l.End.Seal}
-	if err := l.correctIDs(ctx, tx, tail); err != nil {
+	if err := l.correctChannelIDs(ctx, tx, tail); err != nil {
 		return nil, err
 	}
 	if err := l.sealTail(ctx, tx, tail); err != nil {
@@ -64,7 +64,7 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 		l.Progress(page.End.To)
 	}
 	if page.End != l.End {
-		(*chainCheck)(&page).fault(ChainFault{Kind: FaultChanged, From: tail.From, To: tail.To, Detail: "the events do not have the digest that the manifest states"})
+		(*chainCheck)(&page).addFault(ChainFault{Kind: FaultChanged, From: tail.From, To: tail.To, Detail: "the events do not have the digest that the manifest states"})
 	}
 	slices.SortFunc(page.Faults, func(a, b ChainFault) int { return cmp.Compare(a.From, b.From) })
 	return page.Faults, nil
@@ -86,11 +86,11 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 		return err
 	}
 	if len(seals) == 1 && seals[0].Digest != tail.Digest {
-		s := sealSearch{seal: tail, format1: format1, budget: searchBudget}
+		s := sealSearch{seal: tail, format1: format1, hashBytesLeft: maxSealSearchBytes}
 		if err := s.load(ctx, tx); err != nil {
 			return err
 		}
-		if s.split(1, tail.To) || s.split(2, tail.To) {
+		if s.trySplitPoints(1, tail.To) || s.trySplitPoints(2, tail.To) {
 			if seals, err = resealRange(tail, s.splitPoints, s.eachRenumberedRow, erased, format1); err != nil {
 				return err
 			}

@@ -26,35 +26,35 @@ type GuessedChannel struct {
 // hash chain seal. A crash skips up to 32 IDs.
 var maxSkippedIDsPerGap = []ChannelID{0, 256, 40, 8}
 
-// searchBudget limits the bytes hashed while searching for a match with one seal.
-const searchBudget = 2 << 30
+// maxSealSearchBytes limits the bytes hashed while searching for a match with one seal.
+const maxSealSearchBytes = 2 << 30
 
 // sealSearch recovers the original IDs of imported channels, by trying candidates until the events match each hash
 // chain seal.
 type sealSearch struct {
 	guessedChannels []GuessedChannel
-	ids             map[ChannelID]ChannelID // maps each channel's provisional ID to the candidate ID being tried
+	candidateIDs    map[ChannelID]ChannelID // maps each channel's provisional ID to the candidate ID being tried
 
-	seal        Seal
-	format1     bool
-	rows        [][][]byte // the events that the seal covers
-	erased      erasures
-	splitPoints []Position // candidate positions at which to split the events into several hash chain seals
-	budget      int64
+	seal          Seal
+	format1       bool
+	rows          [][][]byte // the events that the seal covers
+	erased        erasures
+	splitPoints   []Position // candidate positions at which to split the events into several hash chain seals
+	hashBytesLeft int64
 }
 
-const renumberSQL = `-- eventstore.renumber
+const renumberChannelsSQL = `-- eventstore.renumber
 update leat.events e
 set channel_id = m.id
 from unnest($1::integer[], $2::integer[]) m (guess, id)
 where e.channel_id = m.guess`
 
-// correctIDs replaces guessed channel IDs with those that make the hash chain's seals match. It stops at the first seal
+// correctChannelIDs replaces guessed channel IDs with those that make the hash chain's seals match. It stops at the first seal
 // that it cannot match, which verification then reports.
-func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) error {
-	s := sealSearch{guessedChannels: l.Guessed, ids: map[ChannelID]ChannelID{}}
+func (l *ImportedLog) correctChannelIDs(ctx context.Context, tx pgx.Tx, tail Seal) error {
+	s := sealSearch{guessedChannels: l.Guessed, candidateIDs: map[ChannelID]ChannelID{}}
 	for _, g := range l.Guessed {
-		s.ids[g.ID] = g.ID
+		s.candidateIDs[g.ID] = g.ID
 	}
 	for first, found := 0, true; found && first < len(l.Guessed); {
 		seal, err := sealOf(ctx, tx, l.Guessed[first].First)
@@ -67,20 +67,20 @@ func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) erro
 		if s.seal.Algorithm == sealAlgorithm { // no search needed: with the current algorithm, the Merkle tree data has the IDs
 			break
 		}
-		s.format1, s.budget = s.seal.Position <= l.Format1End, searchBudget
+		s.format1, s.hashBytesLeft = s.seal.Position <= l.Format1End, maxSealSearchBytes
 		if err := s.load(ctx, tx); err != nil {
 			return err
 		}
 		end := sort.Search(len(l.Guessed), func(i int) bool { return l.Guessed[i].First > s.seal.To })
 		for gaps, widest := range maxSkippedIDsPerGap {
-			if found = s.try(first, end, gaps, widest); found {
+			if found = s.tryIDGaps(first, end, gaps, widest); found {
 				break
 			}
 		}
 		first = end
 	}
 	var guesses, ids []ChannelID
-	for guess, id := range s.ids {
+	for guess, id := range s.candidateIDs {
 		if guess != id {
 			guesses, ids = append(guesses, guess), append(ids, id)
 		}
@@ -88,7 +88,7 @@ func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) erro
 	if len(ids) == 0 {
 		return nil
 	}
-	_, err := tx.Exec(ctx, renumberSQL, guesses, ids)
+	_, err := tx.Exec(ctx, renumberChannelsSQL, guesses, ids)
 	return err
 }
 
@@ -97,7 +97,7 @@ func (s *sealSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 		return err
 	}
 	s.rows = s.rows[:0]
-	return readRange(ctx, tx, s.seal.From-1, s.seal.To, sealEvents, func(row [][]byte) error {
+	return readRange(ctx, tx, s.seal.From-1, s.seal.To, maxEventsPerSeal, func(row [][]byte) error {
 		kept := make([][]byte, len(row))
 		for i, value := range row {
 			kept[i] = bytes.Clone(value)
@@ -107,17 +107,17 @@ func (s *sealSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 	})
 }
 
-// try searches for skipped channel IDs. It inserts the given number of gaps, each of up to widest IDs, before channels
+// tryIDGaps searches for skipped channel IDs. It inserts the given number of gaps, each of up to widest IDs, before channels
 // in guessed[first:end]. It keeps the first combination that reproduces the seal's digest, and reports whether it found
 // one.
-func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
+func (s *sealSearch) tryIDGaps(first, end, gaps int, widest ChannelID) bool {
 	if gaps == 0 {
 		return s.matches()
 	}
 	for width := ChannelID(1); width <= widest; width++ {
-		for i := first; i < end && s.budget > 0; i++ {
+		for i := first; i < end && s.hashBytesLeft > 0; i++ {
 			s.shiftChannelIDs(i, width)
-			if s.try(i+1, end, gaps-1, widest) {
+			if s.tryIDGaps(i+1, end, gaps-1, widest) {
 				return true
 			}
 			s.shiftChannelIDs(i, -width)
@@ -129,18 +129,18 @@ func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
 // shiftChannelIDs moves a channel's guessed ID, and the following IDs that were derived from it.
 func (s *sealSearch) shiftChannelIDs(first int, by ChannelID) {
 	for i := first; i < len(s.guessedChannels) && (i == first || s.guessedChannels[i].ID == s.guessedChannels[i-1].ID+1); i++ {
-		s.ids[s.guessedChannels[i].ID] += by
+		s.candidateIDs[s.guessedChannels[i].ID] += by
 	}
 }
 
-// split guesses where missing hash chain seals ended. It tries placements of the given number of extra boundaries
+// trySplitPoints guesses where missing hash chain seals ended. It tries placements of the given number of extra boundaries
 // before a position, keeps the first that reproduces the known seal's digest, and reports whether it found one.
-func (s *sealSearch) split(more int, before Position) bool {
+func (s *sealSearch) trySplitPoints(more int, before Position) bool {
 	if more == 0 {
 		return s.matches()
 	}
-	for end := before - 1; end >= max(s.seal.From, before-sealEvents) && s.budget > 0; end-- {
-		if s.splitPoints = slices.Insert(s.splitPoints, 0, end); s.split(more-1, end) {
+	for end := before - 1; end >= max(s.seal.From, before-maxEventsPerSeal) && s.hashBytesLeft > 0; end-- {
+		if s.splitPoints = slices.Insert(s.splitPoints, 0, end); s.trySplitPoints(more-1, end) {
 			return true
 		}
 		s.splitPoints = s.splitPoints[1:]
@@ -153,7 +153,7 @@ func (s *sealSearch) matches() bool {
 	seals, err := resealRange(s.seal, s.splitPoints, s.eachRenumberedRow, s.erased, s.format1)
 	var last Seal
 	for _, last = range seals {
-		s.budget -= last.Bytes + overhead
+		s.hashBytesLeft -= last.Bytes + overhead
 	}
 	// Equal blocks also count as a match: the seal's digest includes the events' byte size, which an erasure changes,
 	// whereas the block digests stay the same.
@@ -170,7 +170,7 @@ func (s *sealSearch) eachRenumberedRow(after, to Position, limit int, visit func
 	var channel [4]byte
 	for _, loaded := range s.rows[index(after):min(index(to), index(after)+limit)] {
 		if copy(row[:], loaded); row[channelColumn] != nil {
-			if id, guessed := s.ids[ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
+			if id, guessed := s.candidateIDs[ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
 				row[channelColumn] = binary.BigEndian.AppendUint32(channel[:0], uint32(id))
 			}
 		}

@@ -21,14 +21,14 @@ func IsLabel(s string) bool {
 // NameRule describes what IsName accepts.
 const NameRule = "must be 1 to 255 bytes of printable UTF-8, without a space at the beginning or end, and not . or .."
 
-// maxQualified is the maximum length of a name that holds an AMQP address (rabbitmq.Address.Qualified). It has room for
+// maxQualifiedNameLength is the maximum length of a name that holds an AMQP address (rabbitmq.Address.Qualified). It has room for
 // a virtual host and a name of 255 bytes each, escaped, and still fits into an index entry.
-const maxQualified = 2000
+const maxQualifiedNameLength = 2000
 
 // IsName reports whether a text can name a channel, a replication point, a relay or a schedule. Names are case-sensitive.
 // URLs contain them, where . and .. have another meaning.
 func IsName(s string) bool {
-	fits := len(s) <= MaxLabel || len(s) <= maxQualified && (strings.Contains(s, ".@queue") || strings.Contains(s, ".@exchange"))
+	fits := len(s) <= MaxLabel || len(s) <= maxQualifiedNameLength && (strings.Contains(s, ".@queue") || strings.Contains(s, ".@exchange"))
 	return s != "" && s != "." && s != ".." && fits && utf8.ValidString(s) && strings.Trim(s, " ") == s &&
 		strings.IndexFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) < 0
 }

@@ -75,13 +75,13 @@ type NotifierConfig struct {
 type Notifier struct {
 	config NotifierConfig
 
-	mu            sync.Mutex
-	subscribers   []func(channels ...ChannelID)
-	followers     []func()
-	otherBrokers  int                    // how many other brokers are alive; 1 while this is not known
-	pending       map[ChannelID]struct{} // channels not yet announced to the other brokers
-	fastPollUntil time.Time              // until this time the broker polls fast, so SQL callers can skip NOTIFY
-	interrupt     context.CancelFunc     // ends the wait for notifications
+	mu             sync.Mutex
+	subscribers    []func(channels ...ChannelID)
+	logSubscribers []func()
+	otherBrokers   int                    // how many other brokers are alive; 1 while this is not known
+	pending        map[ChannelID]struct{} // channels not yet announced to the other brokers
+	fastPollUntil  time.Time              // until this time the broker polls fast, so SQL callers can skip NOTIFY
+	interrupt      context.CancelFunc     // ends the wait for notifications
 }
 
 // NewNotifier returns a notifier. It communicates with other brokers only while Run is running.
@@ -123,7 +123,7 @@ func (n *Notifier) Subscribe(wake func(channels ...ChannelID)) {
 func (n *Notifier) Follow(poke func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.followers = append(n.followers, poke)
+	n.logSubscribers = append(n.logSubscribers, poke)
 }
 
 // Committed tells the notifier that this broker has committed a transaction. The arguments are the channels that got
@@ -147,7 +147,7 @@ func (n *Notifier) Committed(channels ...ChannelID) {
 // Heard reports a commit of another broker or of a SQL caller.
 func (n *Notifier) Heard(channels ...ChannelID) {
 	n.mu.Lock()
-	subscribers, followers := n.subscribers, n.followers
+	subscribers, followers := n.subscribers, n.logSubscribers
 	n.mu.Unlock()
 	for _, poke := range followers {
 		poke()
@@ -192,12 +192,12 @@ func (n *Notifier) Run(ctx context.Context) error {
 	}
 	config.Set("synchronous_commit", "off") // changes to leat.brokers need not be durable
 	task := supervise.Task{Name: "notifications", Logger: n.config.Logger, Backoff: supervise.Backoff{Min: reconnectMin, Max: reconnectMax}}
-	task.Restart(ctx, func(ctx context.Context) error { return n.connect(ctx, config, &task) })
+	task.Restart(ctx, func(ctx context.Context) error { return n.connectAndServe(ctx, config, &task) })
 	return nil
 }
 
-// connect opens a connection and uses it until it breaks.
-func (n *Notifier) connect(ctx context.Context, config *pgsession.Config, task *supervise.Task) error {
+// connectAndServe opens a connection and uses it until it breaks.
+func (n *Notifier) connectAndServe(ctx context.Context, config *pgsession.Config, task *supervise.Task) error {
 	conn, err := config.Connect(ctx, "leat notifier")
 	if err != nil {
 		return err
@@ -206,18 +206,18 @@ func (n *Notifier) connect(ctx context.Context, config *pgsession.Config, task *
 		closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
 		if ctx.Err() != nil {
-			_, _ = conn.Exec(closing, leaveSQL, n.config.Broker) // if this fails, the broker's row expires by itself
+			_, _ = conn.Exec(closing, deregisterBrokerSQL, n.config.Broker) // if this fails, the broker's row expires by itself
 		}
 		_ = conn.Close(closing) // the connection is not used again, even after an error
 	}()
-	if err := n.register(ctx, config, conn); err != nil {
+	if err := n.startListening(ctx, config, conn); err != nil {
 		return err
 	}
 	return n.serve(ctx, conn, task)
 }
 
-// register runs LISTEN, unless a transaction pooler would pass the notifications to its other clients.
-func (n *Notifier) register(ctx context.Context, config *pgsession.Config, conn *pgx.Conn) error {
+// startListening runs LISTEN, unless a transaction pooler would pass the notifications to its other clients.
+func (n *Notifier) startListening(ctx context.Context, config *pgsession.Config, conn *pgx.Conn) error {
 	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	own, err := config.KeepsSession(bounded, conn)
@@ -257,14 +257,14 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 			}
 			told = now
 		}
-		heard, err := n.listen(ctx, conn, alive.Add(n.config.AliveEvery), told.Add(notifyCoalesceWindow))
+		heard, err := n.waitForNotification(ctx, conn, alive.Add(n.config.AliveEvery), told.Add(notifyCoalesceWindow))
 		if err != nil {
 			return err
 		}
 		if heard == nil || heard.PID == conn.PgConn().PID() {
 			continue
 		}
-		if heard.Channel == sqlCallers && callers.startsBurst() {
+		if heard.Channel == sqlCallerNotifyChannel && callers.startsBurst() {
 			n.startFastPolling()
 		}
 		n.Heard(parseChannels(heard.Payload)...)
@@ -307,9 +307,9 @@ func (n *Notifier) takeDueChannels(now, told time.Time) (crowded bool, channels 
 	return now.Before(n.fastPollUntil), channels
 }
 
-// listen waits for a notification. It returns nil if the broker's heartbeat, or a notification to other brokers,
+// waitForNotification waits for a notification. It returns nil if the broker's heartbeat, or a notification to other brokers,
 // becomes due first.
-func (n *Notifier) listen(ctx context.Context, conn *pgx.Conn, alive, tell time.Time) (*pgconn.Notification, error) {
+func (n *Notifier) waitForNotification(ctx context.Context, conn *pgx.Conn, alive, tell time.Time) (*pgconn.Notification, error) {
 	n.mu.Lock()
 	until := alive
 	if len(n.pending) > 0 {
@@ -329,8 +329,8 @@ func (n *Notifier) listen(ctx context.Context, conn *pgx.Conn, alive, tell time.
 	return heard, err
 }
 
-// sqlCallers is the NOTIFY channel of leat_core.wake.
-const sqlCallers = "leat"
+// sqlCallerNotifyChannel is the NOTIFY channel of leat_core.wake.
+const sqlCallerNotifyChannel = "leat"
 
 const notifyBrokersSQL = `-- eventstore.notifyBrokers
 select pg_notify('leat_brokers', $1)`
@@ -371,7 +371,7 @@ from leat.brokers b
 where b.id <> $1
   and b.until > clock_timestamp()`
 
-const leaveSQL = `-- eventstore.leave
+const deregisterBrokerSQL = `-- eventstore.leave
 delete from leat.brokers
 where id = $1`
 

@@ -18,10 +18,10 @@ select leat_core.close_partitions($1)`
 select leat_core.end_partition($1)`
 )
 
-// maxClosingTime limits how long one run of Maintain spends closing partitions (recording summaries of finished ones),
+// partitionCloseBudget limits how long one run of Maintain spends closing partitions (recording summaries of finished ones),
 // because no new ones can be created meanwhile. After an upgrade from a release without closed partitions, the whole
 // log has to be closed.
-const maxClosingTime = 5 * time.Second
+const partitionCloseBudget = 5 * time.Second
 
 // Maintain creates partitions ahead of the position sequence, and rolls over old ones. It also detects a database
 // restore, and partitions that were dropped by hand. Call it every few seconds.
@@ -42,12 +42,12 @@ func (s *Store) ExtendLog(ctx context.Context) error {
 	return err
 }
 
-// maintainPartitions creates missing log partitions, and then spends up to about maxClosingTime marking finished ones as closed.
+// maintainPartitions creates missing log partitions, and then spends up to about partitionCloseBudget marking finished ones as closed.
 func (s *Store) maintainPartitions(ctx context.Context) error {
 	if err := s.ExtendLog(ctx); err != nil {
 		return err
 	}
-	_, err := s.pool.Exec(ctx, closePartitionsSQL, maxClosingTime)
+	_, err := s.pool.Exec(ctx, closePartitionsSQL, partitionCloseBudget)
 	return err
 }
 

@@ -24,10 +24,10 @@ type ProofRequest struct {
 	Since       int64      // size of an older checkpoint; 0: none
 }
 
-// uncoveredError is the error for an event that the last checkpoint does not cover.
-type uncoveredError Position
+// notCheckpointedError is the error for an event that the last checkpoint does not cover.
+type notCheckpointedError Position
 
-func (e uncoveredError) Error() string {
+func (e notCheckpointedError) Error() string {
 	return fmt.Sprintf("event %d has no checkpoint yet", Position(e))
 }
 
@@ -37,12 +37,12 @@ func (s *Store) Prove(ctx context.Context, req ProofRequest) (proof *evidence.Pr
 	if s.pool == nil {
 		return s.proveArchived(ctx, &req)
 	}
-	if err := s.sign(ctx); err != nil { // the signing keys may have changed
+	if err := s.signCheckpoint(ctx); err != nil { // the signing keys may have changed
 		return nil, err
 	}
 	for began, pause := time.Now(), time.Duration(0); ; pause = settledBackoff.Next(max(pause, settledBackoff.Min)) {
 		proof, err = s.proveLive(ctx, &req)
-		last, uncovered := errors.AsType[uncoveredError](err)
+		last, uncovered := errors.AsType[notCheckpointedError](err)
 		switch {
 		case !uncovered:
 			return proof, FromPg(err)
@@ -60,11 +60,11 @@ func (s *Store) Prove(ctx context.Context, req ProofRequest) (proof *evidence.Pr
 	}
 }
 
-const declarationsSQL = `-- eventstore.declarations
+const channelDeclarationsSQL = `-- eventstore.declarations
 select e.position from leat.channels c, leat_core.event(c.epoch) e where c.id = any ($1) and e.kind = 'channel.declared'`
 
 func (p *prover) prove(req *ProofRequest, checkpoint *SignedCheckpoint) (*evidence.Proof, error) {
-	p.size, p.to = checkpoint.parsed.Size, checkpoint.To
+	p.treeSize, p.treeEnd = checkpoint.parsed.Size, checkpoint.To
 	proof := &evidence.Proof{Format: evidence.ProofFormat, MessageID: req.MessageID, Checkpoint: checkpoint.Text, Since: req.Since}
 	events := slices.Compact(slices.Sorted(slices.Values(req.Events)))
 	history, err := p.read(events)
@@ -80,13 +80,13 @@ func (p *prover) prove(req *ProofRequest, checkpoint *SignedCheckpoint) (*eviden
 	}) {
 		return nil, NewError(NotFound, "An earlier release has sealed message %d, so it has no proof. leat verify --chain still covers it.", req.MessageID)
 	}
-	if err := p.readContext(); err != nil {
+	if err := p.addSupportingEvents(); err != nil {
 		return nil, err
 	}
-	if err := p.addPaths(); err != nil {
+	if err := p.addInclusionPaths(); err != nil {
 		return nil, err
 	}
-	if proof.Consistency, err = p.consistency(req.Since); err != nil {
+	if proof.Consistency, err = p.consistencyProof(req.Since); err != nil {
 		return nil, err
 	}
 	proof.Events = p.events
@@ -103,18 +103,18 @@ func errUnprovable(err error) error {
 // prover builds proofs against the Merkle tree as it was at a given size, reading from the database, an archive, or
 // both. It is a tlog.HashReader.
 type prover struct {
-	ctx  context.Context //nolint:containedctx // ReadHashes cannot take one
-	tx   pgx.Tx          // nil: there is only the archive
-	size int64
-	to   Position // the last position of the tree
+	ctx      context.Context //nolint:containedctx // ReadHashes cannot take one
+	tx       pgx.Tx          // nil: there is only the archive
+	treeSize int64
+	treeEnd  Position // the last position of the tree
 
 	archived   ArchivedLog // nil: there is only the database
 	archiveEnd Position    // events before this position are read from the archive
 
-	segments []*tree.Segment // segments loaded so far, unordered
-	events   []evidence.ProofEvent
-	channels []int32    // channels of the proof's events
-	records  []Position // log.resealed events that the proof's events need
+	segments          []*tree.Segment // segments loaded so far, unordered
+	events            []evidence.ProofEvent
+	channels          []int32    // channels of the proof's events
+	resealedPositions []Position // log.resealed events that the proof's events need
 }
 
 // segmentOf returns the segment that has a leaf.
@@ -155,20 +155,20 @@ func (p *prover) ReadHashes(indexes []int64) (hashes []tlog.Hash, err error) {
 	return hashes, nil
 }
 
-// consistency returns the proof that the current Merkle tree extends the older tree of the given size, or nil if there
+// consistencyProof returns the proof that the current Merkle tree extends the older tree of the given size, or nil if there
 // is no such proof.
-func (p *prover) consistency(since int64) ([][]byte, error) {
-	if since <= 0 || since >= p.size {
+func (p *prover) consistencyProof(since int64) ([][]byte, error) {
+	if since <= 0 || since >= p.treeSize {
 		return nil, nil
 	}
 	s, err := p.segmentOf(since - 1)
 	if err == nil && s.Size != since { // the old tree ends inside a segment, because a restore resealed these events
-		err = p.hashGroups(s, []int64{since - 1})
+		err = p.hashLeafGroups(s, []int64{since - 1})
 	}
 	if err != nil {
 		return nil, err
 	}
-	path, err := tlog.ProveTree(p.size, since, p)
+	path, err := tlog.ProveTree(p.treeSize, since, p)
 	if errors.Is(err, tree.ErrDamaged) && s.Size != since { // retention has dropped the events needed for this proof
 		return nil, nil
 	}
@@ -177,7 +177,7 @@ func (p *prover) consistency(since int64) ([][]byte, error) {
 
 // lastPosition returns the last log position that the Merkle tree covered at an older size, or a lower bound for it.
 func (p *prover) lastPosition(size int64) (Position, error) {
-	if size <= 0 || size > p.size {
+	if size <= 0 || size > p.treeSize {
 		return 0, nil
 	}
 	s, err := p.segmentOf(size - 1)
@@ -203,14 +203,14 @@ func bytesOf(hashes []tlog.Hash) (list [][]byte) {
 	return list
 }
 
-// hashGroups loads and hashes the events that a segment needs to compute the Merkle hashes around the given leaves. It
+// hashLeafGroups loads and hashes the events that a segment needs to compute the Merkle hashes around the given leaves. It
 // reads from the database or the archive.
-func (p *prover) hashGroups(s *tree.Segment, leaves []int64) error {
+func (p *prover) hashLeafGroups(s *tree.Segment, leaves []int64) error {
 	s.Forget()
-	return p.eachEvent(groupsOf(s, leaves), func(Position) *tree.Segment { return s }, func(e *provableEvent) { s.Hash(&e.Event) })
+	return p.eachEvent(leafGroupPositions(s, leaves), func(Position) *tree.Segment { return s }, func(e *provableEvent) { s.Hash(&e.Event) })
 }
 
-func (p *prover) addPaths() error {
+func (p *prover) addInclusionPaths() error {
 	for rest := p.events; len(rest) > 0; {
 		s, err := p.segmentOf(rest[0].Index)
 		if err != nil {
@@ -222,11 +222,11 @@ func (p *prover) addPaths() error {
 				leaves = append(leaves, e.Index)
 			}
 		}
-		if err := p.hashGroups(s, leaves); err != nil {
+		if err := p.hashLeafGroups(s, leaves); err != nil {
 			return err
 		}
 		for i, index := range leaves {
-			path, err := tlog.ProveRecord(p.size, index, p)
+			path, err := tlog.ProveRecord(p.treeSize, index, p)
 			if err != nil {
 				return err
 			}

@@ -37,7 +37,7 @@ func (s *Store) proveArchived(ctx context.Context, req *ProofRequest) (proof *ev
 			return err
 		}
 		if last == nil {
-			return uncoveredError(req.MessageID)
+			return notCheckpointedError(req.MessageID)
 		}
 		checkpoint := SignedCheckpoint{Text: last.Checkpoint, To: last.To}
 		if checkpoint.parsed, err = evidence.ParseCheckpoint(last.Checkpoint); err != nil {
@@ -46,7 +46,7 @@ func (s *Store) proveArchived(ctx context.Context, req *ProofRequest) (proof *ev
 		proof, err = (&prover{ctx: ctx, archived: archived, archiveEnd: endOfLog}).prove(req, &checkpoint)
 		return err
 	})
-	if _, uncovered := errors.AsType[uncoveredError](err); uncovered {
+	if _, uncovered := errors.AsType[notCheckpointedError](err); uncovered {
 		return nil, NewError(NotFound, "No signed checkpoint of the archive covers this. Start the broker with --signing-key FILE, and archive again.")
 	}
 	return proof, err
@@ -134,7 +134,7 @@ func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, e
 	if p.tx == nil || len(live) == 0 {
 		return found, nil
 	}
-	list, err := querySegments(p.ctx, p.tx, segmentsOfSQL, int64sOf(live))
+	list, err := querySegments(p.ctx, p.tx, segmentsAtPositionsSQL, int64sOf(live))
 	p.segments = append(p.segments, list...)
 	for _, position := range live {
 		found[position] = list.At(position)
@@ -142,27 +142,27 @@ func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, e
 	return found, err
 }
 
-// findRecords finds the log.resealed events for an archived event's rewritten fields. A proof has to withhold any field
+// findResealedEvents finds the log.resealed events for an archived event's rewritten fields. A proof has to withhold any field
 // that the archive rewrote with a salt that the log does not record.
-func (p *prover) findRecords(e *provableEvent) error {
+func (p *prover) findResealedEvents(e *provableEvent) error {
 	recorded := true
-	for i := range e.claims {
-		if c := &e.claims[i]; c.Event == 0 {
+	for i := range e.rewriteClaims {
+		if c := &e.rewriteClaims[i]; c.Event == 0 {
 			record, err := p.archived.Record(&c.Rewrite)
 			if err != nil {
 				return err
 			}
-			c.Event, recorded = record, recorded && record > 0 && record <= p.to
+			c.Event, recorded = record, recorded && record > 0 && record <= p.treeEnd
 		}
 	}
-	for _, c := range e.claims {
+	for _, c := range e.rewriteClaims {
 		e.withheld[c.Index] = e.withheld[c.Index] || !recorded
 	}
 	return nil
 }
 
-// declarations returns the positions at which the channels of the proof's events were declared.
-func (p *prover) declarations() (positions []Position, err error) {
+// channelDeclarations returns the positions at which the channels of the proof's events were declared.
+func (p *prover) channelDeclarations() (positions []Position, err error) {
 	for i := 0; p.archived != nil && i < len(p.events); i++ {
 		if e := &p.events[i].Event; e.Channel != "" {
 			position, err := p.archived.Declaration(e.Channel, e.Position)
@@ -177,6 +177,6 @@ func (p *prover) declarations() (positions []Position, err error) {
 	if p.tx == nil {
 		return positions, nil
 	}
-	rows, _ := p.tx.Query(p.ctx, declarationsSQL, slices.Compact(slices.Sorted(slices.Values(p.channels))))
+	rows, _ := p.tx.Query(p.ctx, channelDeclarationsSQL, slices.Compact(slices.Sorted(slices.Values(p.channels))))
 	return pgx.AppendRows(positions, rows, pgx.RowTo[Position])
 }

@@ -16,12 +16,12 @@ import (
 // provableEvent is an event that is covered by the Merkle tree.
 type provableEvent struct {
 	rowEvent
-	segment  *tree.Segment
-	index    int64
-	current  tree.Commitments
-	claims   []tree.Claim
-	withheld [tree.FieldCount]bool
-	archived bool
+	segment            *tree.Segment
+	leafIndex          int64
+	currentCommitments tree.Commitments
+	rewriteClaims      []tree.Claim
+	withheld           [tree.FieldCount]bool
+	archived           bool
 }
 
 // read returns the events at the given positions, skipping any that the Merkle tree does not cover.
@@ -29,8 +29,8 @@ func (p *prover) read(positions []Position) (events []*provableEvent, err error)
 	if len(positions) == 0 {
 		return nil, nil
 	}
-	if last := slices.Max(positions); last > p.to {
-		return nil, uncoveredError(last)
+	if last := slices.Max(positions); last > p.treeEnd {
+		return nil, notCheckpointedError(last)
 	}
 	positions = slices.Compact(slices.Sorted(slices.Values(positions)))
 	found, err := p.segmentsAt(positions)
@@ -39,13 +39,13 @@ func (p *prover) read(positions []Position) (events []*provableEvent, err error)
 	}
 	err = p.eachEvent(positions, func(at Position) *tree.Segment { return found[at] }, func(e *provableEvent) {
 		var member bool
-		if e.index, member = e.segment.Index(e.Position); member {
-			e.current, _ = e.segment.Current(&e.Event)
-			e.claims, events = e.segment.Claims(&e.Event, &e.current), append(events, e)
+		if e.leafIndex, member = e.segment.Index(e.Position); member {
+			e.currentCommitments, _ = e.segment.Current(&e.Event)
+			e.rewriteClaims, events = e.segment.Claims(&e.Event, &e.currentCommitments), append(events, e)
 		}
 	})
 	for i := 0; err == nil && i < len(events) && events[i].Position < p.archiveEnd; i++ {
-		err = p.findRecords(events[i])
+		err = p.findResealedEvents(events[i])
 	}
 	return events, err
 }
@@ -68,7 +68,7 @@ func (p *prover) addHistory(req *ProofRequest, history []*provableEvent) error {
 	}
 	for _, e := range history {
 		e.withheld[tree.Data] = e.withheld[tree.Data] || relatives.HasOtherKeys(&e.Event)
-		for _, c := range e.claims {
+		for _, c := range e.rewriteClaims {
 			if err := c.Check(); err != nil {
 				return errUnprovable(err)
 			}
@@ -81,15 +81,15 @@ func (p *prover) addHistory(req *ProofRequest, history []*provableEvent) error {
 }
 
 func (p *prover) add(e *provableEvent) {
-	sealed := e.current
-	for _, c := range e.claims {
+	sealed := e.currentCommitments
+	for _, c := range e.rewriteClaims {
 		if sealed[c.Index] = c.Sealed; !e.withheld[c.Index] {
-			p.records = append(p.records, c.Event)
+			p.resealedPositions = append(p.resealedPositions, c.Event)
 		}
 	}
 	fields := map[string]evidence.ProofField{}
 	for i, value := range tree.ValuesOf(&e.Event) {
-		name, salt := tree.FieldNames[i], e.segment.Salt(e.index, i)
+		name, salt := tree.FieldNames[i], e.segment.Salt(e.leafIndex, i)
 		switch {
 		case e.withheld[i] && sealed[i] != Digest{}:
 			fields[name] = evidence.ProofField{Withheld: sealed[i][:]}
@@ -107,18 +107,18 @@ func (p *prover) add(e *provableEvent) {
 			bare.Priority = nil
 		}
 	}
-	p.events = append(p.events, evidence.ProofEvent{Event: bare, Fields: fields, Index: e.index})
+	p.events = append(p.events, evidence.ProofEvent{Event: bare, Fields: fields, Index: e.leafIndex})
 	p.channels = append(p.channels, int32(e.channel))
 }
 
-// readContext adds supporting events to the proof: the channels' declarations, unless retention has dropped them, and
+// addSupportingEvents adds supporting events to the proof: the channels' declarations, unless retention has dropped them, and
 // the events that record changes made by erasures.
-func (p *prover) readContext() error {
-	positions, err := p.declarations()
+func (p *prover) addSupportingEvents() error {
+	positions, err := p.channelDeclarations()
 	if err != nil {
 		return err
 	}
-	events, err := p.read(append(positions, p.records...))
+	events, err := p.read(append(positions, p.resealedPositions...))
 	for _, e := range events {
 		p.add(e)
 	}

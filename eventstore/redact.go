@@ -17,20 +17,20 @@ import (
 // keys, content types and data of events. It destroys the salts of the old values, so that no digest
 // can confirm a guess of them.
 type Redaction struct {
-	tx               pgx.Tx
-	segments         tree.Segments
-	added            map[Position]bool
-	sealed           map[Position]tree.Commitments // salted hashes of the events' fields before the erasure
-	immutableDigests map[Position]Digest           // for events sealed by earlier releases: a digest of the fields that must not change
+	tx                pgx.Tx
+	segments          tree.Segments
+	added             map[Position]bool
+	sealedCommitments map[Position]tree.Commitments // salted hashes of the events' fields before the erasure
+	immutableDigests  map[Position]Digest           // for events sealed by earlier releases: a digest of the fields that must not change
 }
 
-const unsaltedSQL = `-- eventstore.unsalted
+const unsaltedPositionsSQL = `-- eventstore.unsalted
 select p from unnest($1::bigint[]) p where leat_core.has_unsalted_digest(p)`
 
 // BeginRedaction must be called before an erasure updates the events at these positions, and Finish afterwards. The
 // transaction must hold the advisory lock "erase" exclusively.
 func BeginRedaction(ctx context.Context, tx pgx.Tx, positions []Position) (r *Redaction, err error) {
-	r = &Redaction{tx: tx, added: map[Position]bool{}, sealed: map[Position]tree.Commitments{}, immutableDigests: map[Position]Digest{}}
+	r = &Redaction{tx: tx, added: map[Position]bool{}, sealedCommitments: map[Position]tree.Commitments{}, immutableDigests: map[Position]Digest{}}
 	return r, r.Add(ctx, positions)
 }
 
@@ -47,7 +47,7 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 			outside = append(outside, position)
 		}
 	}
-	more, err := querySegments(ctx, r.tx, segmentsOfSQL, int64sOf(outside))
+	more, err := querySegments(ctx, r.tx, segmentsAtPositionsSQL, int64sOf(outside))
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 			others = append(others, position)
 		}
 	}
-	rows, err := r.tx.Query(ctx, unsaltedSQL, int64sOf(others))
+	rows, err := r.tx.Query(ctx, unsaltedPositionsSQL, int64sOf(others))
 	if err != nil {
 		return err
 	}
@@ -72,15 +72,15 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 	var event rowEvent
 	return readEvents(ctx, r.tx, sealed, func(position Position, row [][]byte) error {
 		if s := r.segments.At(position); s == nil {
-			r.immutableDigests[position] = unerasable(row)
+			r.immutableDigests[position] = immutableFieldsDigest(row)
 		} else if c, member := s.Current(event.decode(row, nil)); member {
-			r.sealed[position] = c
+			r.sealedCommitments[position] = c
 		}
 		return nil
 	})
 }
 
-func unerasable(row [][]byte) Digest {
+func immutableFieldsDigest(row [][]byte) Digest {
 	return sha256.Sum256(fmt.Appendf(nil, "%q%q%q", row[routingKeyColumn], row[contentTypeColumn], row[dataColumn]))
 }
 
@@ -93,8 +93,8 @@ func (r *Redaction) Limited(position Position) bool {
 
 // Finish records the changes in log.resealed events. A payload may only have been removed.
 func (r *Redaction) Finish(ctx context.Context, actor string) error {
-	positions := make([]Position, 0, len(r.sealed)+len(r.immutableDigests))
-	for position := range r.sealed {
+	positions := make([]Position, 0, len(r.sealedCommitments)+len(r.immutableDigests))
+	for position := range r.sealedCommitments {
 		positions = append(positions, position)
 	}
 	for position := range r.immutableDigests {
@@ -107,9 +107,9 @@ func (r *Redaction) Finish(ctx context.Context, actor string) error {
 	var event rowEvent
 	err := readEvents(ctx, r.tx, positions, func(position Position, row [][]byte) error {
 		if !r.Limited(position) {
-			return r.segments.At(position).Redact(r.sealed[position], event.decode(row, nil))
+			return r.segments.At(position).Redact(r.sealedCommitments[position], event.decode(row, nil))
 		}
-		if unerasable(row) != r.immutableDigests[position] {
+		if immutableFieldsDigest(row) != r.immutableDigests[position] {
 			return fmt.Errorf("an earlier release has sealed event %d, so only its payload and headers can be erased", position)
 		}
 		return nil

@@ -34,7 +34,7 @@ type Replica struct {
 // NewReplica makes a Replica. The standby need not be there yet.
 func NewReplica(ctx context.Context, primary *pgxpool.Pool, standby *pgxpool.Config, logger *slog.Logger) (r *Replica, err error) {
 	r = &Replica{Logger: logger, primary: primary, id: rand.Text(), markerLock: make(chan struct{}, 1)}
-	standby.PrepareConn = r.prepare
+	standby.PrepareConn = r.awaitReplay
 	r.pool, err = pgxpool.NewWithConfig(ctx, standby)
 	return r, err
 }
@@ -54,12 +54,12 @@ func (r *Replica) Ready() bool { return r.ready.Load() }
 func (r *Replica) Reach(ctx context.Context) error {
 	within, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
-	err := r.write(within)
+	err := r.writeReplayMarker(within)
 	if err == nil {
 		var conn *pgxpool.Conn
 		if conn, err = r.pool.Acquire(within); err == nil {
 			conn.Release()
-		} else if pool := r.pool.Stat(); !errors.Is(err, errBehind) && pool.AcquiredConns() == pool.MaxConns() {
+		} else if pool := r.pool.Stat(); !errors.Is(err, errReplicaBehind) && pool.AcquiredConns() == pool.MaxConns() {
 			return nil // the pool is merely busy: let the query wait for the standby rather than load the primary
 		}
 	}
@@ -69,16 +69,16 @@ func (r *Replica) Reach(ctx context.Context) error {
 	return err
 }
 
-// localSQL makes the replay marker's commit flush locally. That also flushes all earlier commits, so that the standby
+// localSyncCommitSQL makes the replay marker's commit flush locally. That also flushes all earlier commits, so that the standby
 // can receive them. The commit does not wait for synchronous standbys, which may be down.
-const localSQL = `-- eventstore.local
+const localSyncCommitSQL = `-- eventstore.local
 select set_config('synchronous_commit', 'local', true)`
 
-// markSQL writes a marker row with the position up to which no append is still open. A standby that has replayed the
+// writeReplayMarkerSQL writes a marker row with the position up to which no append is still open. A standby that has replayed the
 // marker has all events up to that position, and everything committed before the marker's transaction began. This holds
 // because those events' transactions had released their locks when the position was read, so they committed before the
 // marker, and a standby replays in commit order.
-const markSQL = `-- eventstore.mark
+const writeReplayMarkerSQL = `-- eventstore.mark
 with ended as (
     delete from leat.settled s
     where s.at < clock_timestamp() - interval '1 h'
@@ -91,9 +91,9 @@ set mark = excluded.mark,
     position = excluded.position,
     at = excluded.at`
 
-// write commits a marker row on the primary, whose replay shows that a standby has caught up. Its transaction starts
+// writeReplayMarker commits a marker row on the primary, whose replay shows that a standby has caught up. Its transaction starts
 // after the call. Concurrent calls share one marker.
-func (r *Replica) write(ctx context.Context) error {
+func (r *Replica) writeReplayMarker(ctx context.Context) error {
 	begun := r.startedMarker.Load()
 	select {
 	case r.markerLock <- struct{}{}:
@@ -106,8 +106,8 @@ func (r *Replica) write(ctx context.Context) error {
 	}
 	mark := r.startedMarker.Add(1)
 	batch := &pgx.Batch{}
-	batch.Queue(localSQL)
-	batch.Queue(markSQL, r.id, mark)
+	batch.Queue(localSyncCommitSQL)
+	batch.Queue(writeReplayMarkerSQL, r.id, mark)
 	if err := r.primary.SendBatch(ctx, batch).Close(); err != nil {
 		return FromPg(err)
 	}
@@ -115,16 +115,16 @@ func (r *Replica) write(ctx context.Context) error {
 	return nil
 }
 
-const replayedSQL = `-- eventstore.replayed
+const lastReplayedMarkerSQL = `-- eventstore.replayed
 select coalesce(max(s.mark), 0)
 from leat.settled s
 where s.broker = $1`
 
-var errBehind = errors.New("the standby has not replayed the last commits of the primary")
+var errReplicaBehind = errors.New("the standby has not replayed the last commits of the primary")
 
-// prepare waits until the connection's standby has replayed the latest marker that Reach wrote on the primary. The URL
+// awaitReplay waits until the connection's standby has replayed the latest marker that Reach wrote on the primary. The URL
 // may lead to several standbys, so each connection is checked separately.
-func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err error) {
+func (r *Replica) awaitReplay(ctx context.Context, conn *pgx.Conn) (usable bool, err error) {
 	const known = "mark"
 	mark, replayed := r.committedMarker.Load(), int64(0)
 	if last, ok := conn.PgConn().CustomData()[known].(int64); ok && last >= mark {
@@ -134,7 +134,7 @@ func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err
 	defer cancel()
 	backoff := supervise.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
-		err := conn.QueryRow(ctx, replayedSQL, r.id).Scan(&replayed)
+		err := conn.QueryRow(ctx, lastReplayedMarkerSQL, r.id).Scan(&replayed)
 		switch {
 		case err != nil && conn.IsClosed() && ctx.Err() == nil:
 			return false, nil // the pool tries another connection
@@ -145,7 +145,7 @@ func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err
 			return true, nil
 		}
 		if !supervise.Sleep(ctx, pause) {
-			return true, errBehind
+			return true, errReplicaBehind
 		}
 	}
 }

@@ -19,7 +19,7 @@ type restoreMarker struct {
 	copyID   *string
 }
 
-const noticeRestoreSQL = `-- eventstore.noticeRestore
+const detectRestoreSQL = `-- eventstore.noticeRestore
 select coalesce(n.data ->> 'epoch', '0')::bigint,
        coalesce((n.data #>> '{from,cluster}') <> (n.data #>> '{to,cluster}'), false),
        coalesce(w.position, $2),
@@ -37,23 +37,23 @@ left join (
 // state. It then skips the positions that may have been lost, appends a log.restored event, and begins a new
 // epoch of each stream. Call it with starting before the first request, and then every second.
 func (s *Store) NoticeRestore(ctx context.Context, starting bool) error {
-	return s.noticeRestore(ctx, s.pool, starting)
+	return s.detectRestore(ctx, s.pool, starting)
 }
 
 // NoticeRestoreOn detects and handles a database restore, like NoticeRestore, over the given connection. Use it for a
 // new connection, which may have reached a different server.
 func (s *Store) NoticeRestoreOn(ctx context.Context, conn *pgx.Conn) error {
-	return s.noticeRestore(ctx, conn, false)
+	return s.detectRestore(ctx, conn, false)
 }
 
-func (s *Store) noticeRestore(ctx context.Context, db querier, starting bool) error {
+func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) error {
 	var (
 		epoch   Position
 		cluster bool
 		next    restoreMarker
 	)
 	seen := cmp.Or(s.restoreMarker.Load(), &restoreMarker{})
-	rows, err := db.Query(ctx, noticeRestoreSQL, starting, seen.position, seen.at, seen.copyID)
+	rows, err := db.Query(ctx, detectRestoreSQL, starting, seen.position, seen.at, seen.copyID)
 	if err == nil {
 		_, err = pgx.ForEachRow(rows, []any{&epoch, &cluster, &next.position, &next.at, &next.copyID}, func() error { return nil })
 	}

@@ -12,15 +12,15 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// retentionWait is how long retention waits for readers of the log.
-const retentionWait = 2 * time.Second
+// retentionLockWait is how long retention waits for readers of the log.
+const retentionLockWait = 2 * time.Second
 
-// compactionBytes limits the size of the newly expired partitions per transaction, and thus the extra disk space
+// maxCompactionBytes limits the size of the newly expired partitions per transaction, and thus the extra disk space
 // needed.
-const compactionBytes = 1 << 30
+const maxCompactionBytes = 1 << 30
 
-// compactionPartitions limits the partitions per transaction, because replacing one takes dozens of locks.
-const compactionPartitions = 16
+// maxCompactionPartitions limits the partitions per transaction, because replacing one takes dozens of locks.
+const maxCompactionPartitions = 16
 
 // Retention drops partitions whose events are all older than Age, oldest first. It keeps the events
 // of messages that are still needed. Many Retentions may run on one database.
@@ -39,13 +39,13 @@ type Retention struct {
 // logState extends LogState with the details that retention needs to drop partitions.
 type logState struct {
 	LogState
-	pins       []LogPin
-	pinnedAt   Position
-	now        time.Time
-	chained    bool
-	archivedTo *Position // progress of continuous archiving; nil if it is off
-	checkedTo  Position  // the archiver has just found its files intact up to here
-	awaitsKept bool      // the archiver has yet to check the files of events that compaction has kept
+	pins                []LogPin
+	pinnedAt            Position
+	now                 time.Time
+	hasHashChain        bool
+	archivedTo          *Position // progress of continuous archiving; nil if it is off
+	archiveCheckedTo    Position  // the archiver has just found its files intact up to here
+	keptEventsUnchecked bool      // the archiver has yet to check the files of events that compaction has kept
 }
 
 const logBeginSQL = `-- eventstore.logBegin
@@ -114,13 +114,13 @@ func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, erro
 
 // logStateOptions holds options that make Store.logState load only what the next compaction needs.
 type logStateOptions struct {
-	oldestPinned bool // a message still needs the oldest partition, so it cannot be dropped
-	digests      int  // number of partitions whose chain digest is looked up
+	oldestPinned     bool // a message still needs the oldest partition, so it cannot be dropped
+	maxDigestLookups int  // number of partitions whose chain digest is looked up
 }
 
 func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOptions, messages bool) (state logState, err error) {
 	err = pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.checkedTo, &state.awaitsKept); err != nil {
+		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.archiveCheckedTo, &state.keptEventsUnchecked); err != nil {
 			return err
 		}
 		rows, err := tx.Query(ctx, logPinsSQL, messages) // find the events still needed; read pinnedAt first, so later copies can be rechecked
@@ -130,18 +130,18 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOption
 		if state.pins, err = pgx.CollectRows(rows, pgx.RowToStructByPos[LogPin]); err != nil {
 			return err
 		}
-		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
+		if _, err := tx.Exec(ctx, forceIndexScansSQL); err != nil {
 			return err
 		}
 		args := []any{state.pinnedAt, 0, math.MaxInt32, true}
 		if next != nil {
-			args = []any{state.pinnedAt, state.Begin - 1, next.digests, r.Archived}
+			args = []any{state.pinnedAt, state.Begin - 1, next.maxDigestLookups, r.Archived}
 		}
 		if rows, err = tx.Query(ctx, logPartitionsSQL, args...); err != nil {
 			return err
 		}
 		state.Partitions, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (p LogPartition, err error) {
-			err = row.Scan(&p.Name, &p.Low, &p.High, &p.Bytes, &p.Events, &p.FirstAt, &p.LastAt, &p.Settled, &state.chained, &p.Sealed, &p.Digest, &p.Archived)
+			err = row.Scan(&p.Name, &p.Low, &p.High, &p.Bytes, &p.Events, &p.FirstAt, &p.LastAt, &p.Settled, &state.hasHashChain, &p.Sealed, &p.Digest, &p.Archived)
 			return p, err
 		})
 		return err
@@ -153,13 +153,13 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOption
 		state.pins = append(state.pins, LogPin{What: "messages"})
 	}
 	for i := range state.Partitions {
-		r.pin(&state, &state.Partitions[i])
+		r.recordPinReasons(&state, &state.Partitions[i])
 	}
 	return state, nil
 }
 
-// pin records the reasons why a partition cannot be dropped.
-func (r *Retention) pin(state *logState, p *LogPartition) {
+// recordPinReasons records the reasons why a partition cannot be dropped.
+func (r *Retention) recordPinReasons(state *logState, p *LogPartition) {
 	add := func(pinned bool, what string) {
 		if pinned {
 			p.Pins = append(p.Pins, LogPin{What: what, Position: p.Low})
@@ -171,7 +171,7 @@ func (r *Retention) pin(state *logState, p *LogPartition) {
 	if p.High > state.Begin {
 		add(!p.Settled, "open")
 		add(r.Age <= 0 || (p.LastAt != nil && state.now.Sub(*p.LastAt) < r.Age), "young")
-		add((r.Sealed || state.chained) && !p.Sealed, "unsealed")
+		add((r.Sealed || state.hasHashChain) && !p.Sealed, "unsealed")
 		add((r.Archived || state.archivedTo != nil) && !p.Archived, "unarchived")
 	}
 	for _, pin := range state.pins {
@@ -188,7 +188,7 @@ select leat_core.checkpoint(0)`
 // or 0 if it dropped nothing. The statistics of these events go too. Call it every minute.
 func (r *Retention) Drop(ctx context.Context) (dropped Position, err error) {
 	for r.Age > 0 {
-		to, err := r.dropChecked(ctx)
+		to, err := r.checkArchiveAndCompact(ctx)
 		if err != nil || to == 0 {
 			return dropped, cmp.Or(err, r.Store.pruneHistory(ctx))
 		}
@@ -242,22 +242,22 @@ select exists (
 // unverified archive files prevent that, it has them verified first.
 func (r *Retention) compactOnce(ctx context.Context, check bool) (Position, error) {
 	var expired bool
-	next := &logStateOptions{digests: 2 * compactionPartitions}
+	next := &logStateOptions{maxDigestLookups: 2 * maxCompactionPartitions}
 	if err := r.Store.pool.QueryRow(ctx, retentionDueSQL, r.Age).Scan(&expired, &next.oldestPinned); err != nil || (!expired && next.oldestPinned) {
 		return 0, FromPg(err)
 	}
 	state, err := r.Store.logState(ctx, r, next, false)
-	if err == nil && state.chained && !slices.ContainsFunc(state.Partitions, func(p LogPartition) bool { return p.Digest != nil }) {
-		next.digests = math.MaxInt32 // search all partitions: after a restore, hash chain seals may not align with them
+	if err == nil && state.hasHashChain && !slices.ContainsFunc(state.Partitions, func(p LogPartition) bool { return p.Digest != nil }) {
+		next.maxDigestLookups = math.MaxInt32 // search all partitions: after a restore, hash chain seals may not align with them
 		state, err = r.Store.logState(ctx, r, next, false)
 	}
 	if err != nil || state.archivedTo != nil && *state.archivedTo < state.Begin-1 { // drop nothing while a new archive is still copying old events that retention kept
 		return 0, err
 	}
-	if state.awaitsKept {
-		return 0, errUnchecked
+	if state.keptEventsUnchecked {
+		return 0, errArchiveUnchecked
 	}
-	if n := r.droppable(&state, "checkpoint"); n > 0 && pinnedBy(&state.Partitions[n-1], "checkpoint") {
+	if n := r.countDroppable(&state, "checkpoint"); n > 0 && pinnedBy(&state.Partitions[n-1], "checkpoint") {
 		if _, err := r.Store.pool.Exec(ctx, renewCheckpointSQL); err != nil {
 			return 0, fmt.Errorf("renew the checkpoint of the queue views: %w", FromPg(err))
 		}
@@ -265,13 +265,13 @@ func (r *Retention) compactOnce(ctx context.Context, check bool) (Position, erro
 			return 0, err
 		}
 	}
-	n := r.droppable(&state)
+	n := r.countDroppable(&state)
 	if state.archivedTo != nil {
 		all := n
 		if check { // a fresh archive check is about to run, so ignore the earlier one
-			state.checkedTo = 0
+			state.archiveCheckedTo = 0
 		}
-		if n, err = r.droppableChecked(ctx, &state, n); check && err == nil && n < all && !state.expires(n) {
+		if n, err = r.countArchiveChecked(ctx, &state, n); check && err == nil && n < all && !state.advancesLogBegin(n) {
 			if _, err := r.Store.ArchiveChecker.Check(ctx); err != nil {
 				return 0, err
 			}
@@ -281,30 +281,30 @@ func (r *Retention) compactOnce(ctx context.Context, check bool) (Position, erro
 	if n == 0 || err != nil {
 		return 0, err
 	}
-	return r.drop(ctx, &state, &state.Partitions[n-1])
+	return r.compactThrough(ctx, &state, &state.Partitions[n-1])
 }
 
-// expires reports whether compacting the first n partitions advances the beginning of the log.
-func (s *logState) expires(n int) bool { return n > 0 && s.Partitions[n-1].High > s.Begin }
+// advancesLogBegin reports whether compacting the first n partitions advances the beginning of the log.
+func (s *logState) advancesLogBegin(n int) bool { return n > 0 && s.Partitions[n-1].High > s.Begin }
 
-const wantCheckSQL = `-- eventstore.wantCheck
+const requestArchiveCheckSQL = `-- eventstore.wantCheck
 update leat.archiver set wanted_to = $1 where wanted_to is distinct from $1`
 
-// droppableChecked returns how many of the n otherwise droppable partitions have freshly verified archive files. If
+// countArchiveChecked returns how many of the n otherwise droppable partitions have freshly verified archive files. If
 // dropping those would not advance the start of the log, it requests verification of the next files.
-func (r *Retention) droppableChecked(ctx context.Context, state *logState, n int) (int, error) {
+func (r *Retention) countArchiveChecked(ctx context.Context, state *logState, n int) (int, error) {
 	checked := *state
-	if i := slices.IndexFunc(state.Partitions, func(p LogPartition) bool { return p.High > max(state.Begin, state.checkedTo+1) }); i >= 0 {
+	if i := slices.IndexFunc(state.Partitions, func(p LogPartition) bool { return p.High > max(state.Begin, state.archiveCheckedTo+1) }); i >= 0 {
 		checked.Partitions = state.Partitions[:i]
 	}
-	ready := r.droppable(&checked)
-	if !state.expires(n) {
-		n = r.droppable(state, "unarchived", "checkpoint") // include unarchived partitions, because the archiver verifies them as it archives them
+	ready := r.countDroppable(&checked)
+	if !state.advancesLogBegin(n) {
+		n = r.countDroppable(state, "unarchived", "checkpoint") // include unarchived partitions, because the archiver verifies them as it archives them
 	}
-	if state.expires(ready) || !state.expires(n) {
+	if state.advancesLogBegin(ready) || !state.advancesLogBegin(n) {
 		return ready, nil
 	}
-	if _, err := r.Store.pool.Exec(ctx, wantCheckSQL, state.Partitions[n-1].High-1); err != nil {
+	if _, err := r.Store.pool.Exec(ctx, requestArchiveCheckSQL, state.Partitions[n-1].High-1); err != nil {
 		return 0, fmt.Errorf("ask for a check of the archive: %w", FromPg(err))
 	}
 	return ready, nil
@@ -314,10 +314,10 @@ func pinnedBy(p *LogPartition, what string) bool {
 	return slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.What == what })
 }
 
-// droppable returns how many partitions the next compaction covers, ignoring the pins (reasons to keep a partition)
+// countDroppable returns how many partitions the next compaction covers, ignoring the pins (reasons to keep a partition)
 // named in the last argument. The last partition must end at a seal, so that the hash chain can continue. Recompacting
 // only compacted partitions is worthwhile only if the first can be dropped.
-func (r *Retention) droppable(state *logState, but ...string) (n int) {
+func (r *Retention) countDroppable(state *logState, but ...string) (n int) {
 	var size, count int64
 	for i, p := range state.Partitions {
 		if slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.Blocks() && !slices.Contains(but, pin.What) }) {
@@ -330,8 +330,8 @@ func (r *Retention) droppable(state *logState, but ...string) (n int) {
 			continue
 		}
 		size, count = size+p.Bytes, count+1
-		if p.Digest != nil || (!r.Sealed && !state.chained) {
-			if n = i + 1; size >= compactionBytes || count >= compactionPartitions {
+		if p.Digest != nil || (!r.Sealed && !state.hasHashChain) {
+			if n = i + 1; size >= maxCompactionBytes || count >= maxCompactionPartitions {
 				break
 			}
 		}
@@ -364,14 +364,14 @@ select leat_core.snapshot_catalog($1)`
 const logBaseSQL = `-- eventstore.logBase
 select leat_core.log_base($1)`
 
-func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartition) (Position, error) {
-	c := compaction{state: state, next: droppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
+func (r *Retention) compactThrough(ctx context.Context, state *logState, last *LogPartition) (Position, error) {
+	c := compaction{state: state, nextDrop: logDroppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
 	if last.High > state.Begin && last.Digest != nil {
 		digest, err := ParseDigest(*last.Digest)
 		if err != nil {
 			return 0, err
 		}
-		c.next.Digest = &digest
+		c.nextDrop.Digest = &digest
 	}
 	tables := []string{"leat.events"}
 	for _, p := range state.Partitions {
@@ -379,25 +379,25 @@ func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartitio
 			tables = append(tables, "leat."+p.Name)
 		}
 	}
-	if err := r.takeSnapshots(ctx, c.next.To); err != nil {
+	if err := r.takeSnapshots(ctx, c.nextDrop.To); err != nil {
 		return 0, err
 	}
 	// Wait for long readers and vacuums first. They would block the partition swap, and waste the compaction.
-	err := awaitUsers(ctx, r.Store.pool, time.Now().Add(retentionWait), tables)
+	err := awaitLockHolders(ctx, r.Store.pool, time.Now().Add(retentionLockWait), tables)
 	if err == nil {
-		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.next.To)
+		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.nextDrop.To)
 	}
 	if err == nil {
 		err = r.Store.withIndexScans(ctx, func(tx pgx.Tx) error { return c.run(ctx, tx) })
 	}
 	switch {
-	case errors.Is(err, errUnchecked):
-		return 0, r.wantChecks(ctx, &c)
+	case errors.Is(err, errArchiveUnchecked):
+		return 0, r.requestArchiveChecks(ctx, &c)
 	case errors.Is(err, errNoCompaction):
 		return 0, nil
 	case err != nil:
 		return 0, fmt.Errorf("drop partitions of the log: %w", FromPg(err))
 	}
-	r.Store.logger().Info("old partitions have left the log", "before", c.next.To+1)
-	return c.next.To, nil
+	r.Store.logger().Info("old partitions have left the log", "before", c.nextDrop.To+1)
+	return c.nextDrop.To, nil
 }

@@ -39,7 +39,7 @@ func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event 
 	e.RoutingKey = unlessNull(row[routingKeyColumn], &e.routingKey)
 	e.Messages, e.Origins = appendIDs(e.Messages[:0], row[messagesColumn]), appendIDs(e.Origins[:0], row[originsColumn])
 	e.Ranges = appendRanges(e.Ranges[:0], row[rangesColumn])
-	e.Headers, e.Data = textOf(row[headersColumn]), textOf(row[dataColumn])
+	e.Headers, e.Data = jsonbText(row[headersColumn]), jsonbText(row[dataColumn])
 	e.payload, e.PayloadBase64 = row[payloadColumn], &e.payload
 	return &e.Event
 }

@@ -19,14 +19,14 @@ func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 		seal, busy, err := s.trySeal(ctx, age)
 		if busy && age == 0 {
 			select {
-			case <-time.After(sealRetry):
+			case <-time.After(sealRetryDelay):
 				continue
 			case <-ctx.Done():
 				return ctx.Err()
 			}
 		}
 		if err == nil {
-			err = s.sign(ctx)
+			err = s.signCheckpoint(ctx)
 		}
 		if err != nil || seal == nil {
 			return err
@@ -34,20 +34,20 @@ func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 	}
 }
 
-const sealRetry = 20 * time.Millisecond
+const sealRetryDelay = 20 * time.Millisecond
 
-const trySealSQL = `-- eventstore.trySeal
+const trySealLockSQL = `-- eventstore.trySeal
 select pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
    and pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1)`
 
 const newestSealSQL = `
     select e.position, e.at, e.data from leat_core.last_seal() e`
 
-// unsealedSQL returns the next range to add to the hash chain, and the age of its first event. The range starts after
+// nextUnsealedRangeSQL returns the next range to add to the hash chain, and the age of its first event. The range starts after
 // the last seal, or at the log's beginning, and ends at the log's readable end or a partition boundary. The age is null
 // if there are only log.sealed and log.archived events, which need no seal of their own. A partition with other events
 // is due as soon as it ends, because retention waits for its last seal.
-const unsealedSQL = `-- eventstore.unsealed
+const nextUnsealedRangeSQL = `-- eventstore.unsealed
 with sealed as materialized (
     select coalesce(max((l.data ->> 'to')::bigint), 0) as to_position, max(l.data ->> 'digest') as digest
     from (
@@ -85,7 +85,7 @@ func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *Seal, err er
 func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *Seal, busy bool, err error) {
 	var ours bool
 	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, trySealSQL).Scan(&ours); err != nil || !ours {
+		if err := tx.QueryRow(ctx, trySealLockSQL).Scan(&ours); err != nil || !ours {
 			return err
 		}
 		seal, err = sealTx(ctx, tx, age)
@@ -108,10 +108,10 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := tx.QueryRow(ctx, unsealedSQL, settled).Scan(&to, &previous, &high, &oldest, &ended); err != nil {
+	if err := tx.QueryRow(ctx, nextUnsealedRangeSQL, settled).Scan(&to, &previous, &high, &oldest, &ended); err != nil {
 		return nil, err
 	}
-	if !ended && (oldest == nil || (*oldest < age && high-to < sealEvents)) {
+	if !ended && (oldest == nil || (*oldest < age && high-to < maxEventsPerSeal)) {
 		return nil, nil
 	}
 	seal := &Seal{From: to + 1, Algorithm: sealAlgorithm}
@@ -120,7 +120,7 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 			return nil, err
 		}
 	}
-	if err := readSeal(ctx, tx, seal, high); err != nil {
+	if err := hashEventsIntoSeal(ctx, tx, seal, high); err != nil {
 		return nil, err
 	}
 	data, err := json.Marshal(seal)
@@ -131,14 +131,14 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	return seal, tx.QueryRow(ctx, appendSealSQL, string(data)).Scan(&level, &seal.Position)
 }
 
-// readSeal hashes events into the seal's block digests and Merkle tree segment. It reads from the seal's start up to
+// hashEventsIntoSeal hashes events into the seal's block digests and Merkle tree segment. It reads from the seal's start up to
 // high, or until the seal is full.
-func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
-	names, err := channelNames(ctx, tx, s.From-1, high, new(sealEvents))
+func hashEventsIntoSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
+	names, err := channelNames(ctx, tx, s.From-1, high, new(maxEventsPerSeal))
 	if err != nil {
 		return err
 	}
-	g := treeAppender{names: names}
+	g := treeAppender{channelNames: names}
 	if err := g.begin(ctx, tx, s.From); err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func unsaltedHasher(erased erasures, format1 bool) func(*blockHasher, [][]byte) 
 		return (*blockHasher).addFormat1
 	}
 	return func(b *blockHasher, row [][]byte) {
-		c, _ := erased.contentsOf(Position(decodeInteger(row[positionColumn])), row) // any fault is left for verification to report
+		c, _ := erased.contentDigestsOf(Position(decodeInteger(row[positionColumn])), row) // any fault is left for verification to report
 		b.add(row, c)
 	}
 }
@@ -176,7 +176,7 @@ func digestBlocks(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), hig
 	var b blockHasher
 	for to := s.From - 1; to < high; {
 		last := to
-		err := rows(to, high, blockEvents, func(row [][]byte) (err error) {
+		err := rows(to, high, maxEventsPerBlock, func(row [][]byte) (err error) {
 			last, err = positionOf(row)
 			add(&b, row)
 			return err
@@ -185,11 +185,11 @@ func digestBlocks(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), hig
 			return err
 		}
 		s.Events += b.events
-		if to = last; b.events < blockEvents {
+		if to = last; b.events < maxEventsPerBlock {
 			to = high
 		}
 		s.Blocks = append(s.Blocks, b.finishBlock(to))
-		if s.To = to; s.Events >= sealEvents || b.bytes >= sealBytes {
+		if s.To = to; s.Events >= maxEventsPerSeal || b.bytes >= maxBytesPerSeal {
 			break
 		}
 	}

@@ -32,7 +32,7 @@ where s.last_position > $1
 order by s.last_position
 limit $4`
 
-const segmentsOfSQL = `-- eventstore.segmentsOf` + segmentColumns + `
+const segmentsAtPositionsSQL = `-- eventstore.segmentsOf` + segmentColumns + `
 where s.last_position = any (array(
     select (select min(l.last_position) from leat.tree_segments l where l.last_position >= p) from unnest($1::bigint[]) p))
 order by s.last_position`
@@ -46,8 +46,8 @@ const lastSegmentSQL = `-- eventstore.lastSegment` + segmentColumns + `
 order by s.last_position desc
 limit 1`
 
-// queryStored runs a query that selects segmentColumns, and returns the rows as stored Merkle tree segments.
-func queryStored(ctx context.Context, db querier, sql string, args ...any) ([]tree.Stored, error) {
+// queryStoredSegments runs a query that selects segmentColumns, and returns the rows as stored Merkle tree segments.
+func queryStoredSegments(ctx context.Context, db querier, sql string, args ...any) ([]tree.Stored, error) {
 	rows, err := db.Query(ctx, sql, args...)
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func queryStored(ctx context.Context, db querier, sql string, args ...any) ([]tr
 // querySegments runs a query for Merkle tree segments and decodes them. It omits damaged ones, whose events then fail
 // to verify.
 func querySegments(ctx context.Context, db querier, sql string, args ...any) (all tree.Segments, err error) {
-	list, err := queryStored(ctx, db, sql, args...)
+	list, err := queryStoredSegments(ctx, db, sql, args...)
 	for _, stored := range list {
 		if s, err := tree.Open(stored); err == nil {
 			all = append(all, s)
@@ -110,13 +110,13 @@ func channelNames(ctx context.Context, tx pgx.Tx, after, to Position, limit *int
 
 // treeAppender appends events to the Merkle tree. Its transaction must hold the advisory lock "seal".
 type treeAppender struct {
-	segment *tree.Segment
-	names   map[ChannelID]string
-	event   rowEvent
+	segment      *tree.Segment
+	channelNames map[ChannelID]string
+	event        rowEvent
 }
 
 func (g *treeAppender) begin(ctx context.Context, tx pgx.Tx, from Position) error {
-	list, err := queryStored(ctx, tx, lastSegmentSQL)
+	list, err := queryStoredSegments(ctx, tx, lastSegmentSQL)
 	var last *tree.Segment
 	if err == nil && len(list) > 0 {
 		if last, err = tree.Open(list[0]); err == nil && last.To >= from {
@@ -130,7 +130,7 @@ func (g *treeAppender) begin(ctx context.Context, tx pgx.Tx, from Position) erro
 }
 
 func (g *treeAppender) add(b *blockHasher, row [][]byte) {
-	e := g.event.decode(row, g.names)
+	e := g.event.decode(row, g.channelNames)
 	if e.Channel != "" {
 		g.segment.Channels[g.event.channel] = e.Channel
 	}
@@ -158,19 +158,19 @@ func insertSegment(ctx context.Context, tx pgx.Tx, s *tree.Stored) error {
 
 // digester recomputes the hash chain's block digests, hashing each event with the algorithm that originally sealed it.
 type digester struct {
-	segments  tree.Segments
-	erased    erasures
-	event     rowEvent
-	treeFrom  Position // events before this position were sealed by earlier releases
-	uncovered Position // an event that should be in the Merkle tree, but that no segment covers
+	segments          tree.Segments
+	erased            erasures
+	event             rowEvent
+	treeStart         Position // events before this position were sealed by earlier releases
+	uncoveredPosition Position // an event that should be in the Merkle tree, but that no segment covers
 }
 
-const treeFromSQL = `-- eventstore.treeFrom
+const treeStartSQL = `-- eventstore.treeFrom
 select coalesce((select least(s.first_position, s.last_position) from leat.tree_segments s order by s.last_position limit 1), $1)`
 
 func readDigester(ctx context.Context, tx pgx.Tx, after, to Position) (d *digester, err error) {
 	d = &digester{}
-	if err = tx.QueryRow(ctx, treeFromSQL, endOfLog).Scan(&d.treeFrom); err == nil && after+1 < d.treeFrom {
+	if err = tx.QueryRow(ctx, treeStartSQL, endOfLog).Scan(&d.treeStart); err == nil && after+1 < d.treeStart {
 		d.erased, err = readErasures(ctx, tx, after, to)
 	}
 	if err == nil {
@@ -186,10 +186,10 @@ func (d *digester) add(b *blockHasher, position Position, row [][]byte) (fault s
 		b.addLeaf(row, hash)
 		return ""
 	}
-	if position >= d.treeFrom {
-		d.uncovered = position
+	if position >= d.treeStart {
+		d.uncoveredPosition = position
 	}
-	c, fault := d.erased.contentsOf(position, row)
+	c, fault := d.erased.contentDigestsOf(position, row)
 	b.add(row, c)
 	return fault
 }
@@ -228,19 +228,19 @@ func int64sOf(positions []Position) []int64 {
 	return numbers
 }
 
-// hashGroups loads the events that a segment needs to compute the hashes around the given sorted leaves.
-func hashGroups(ctx context.Context, tx pgx.Tx, s *tree.Segment, leaves []int64) error {
+// hashLeafGroups loads the events that a segment needs to compute the hashes around the given sorted leaves.
+func hashLeafGroups(ctx context.Context, tx pgx.Tx, s *tree.Segment, leaves []int64) error {
 	var event rowEvent
 	s.Forget()
-	return readEvents(ctx, tx, groupsOf(s, leaves), func(_ Position, row [][]byte) error {
+	return readEvents(ctx, tx, leafGroupPositions(s, leaves), func(_ Position, row [][]byte) error {
 		s.Hash(event.decode(row, s.Channels))
 		return nil
 	})
 }
 
-// groupsOf returns the positions of all events in the same 16-leaf groups as the given leaves. Merkle hashes within a
+// leafGroupPositions returns the positions of all events in the same 16-leaf groups as the given leaves. Merkle hashes within a
 // group are not stored, and must be recomputed from these events.
-func groupsOf(s *tree.Segment, leaves []int64) (positions []Position) {
+func leafGroupPositions(s *tree.Segment, leaves []int64) (positions []Position) {
 	for _, index := range leaves {
 		if n := len(positions); n > 0 {
 			if done, _ := s.Index(positions[n-1]); index <= done {
@@ -252,18 +252,18 @@ func groupsOf(s *tree.Segment, leaves []int64) (positions []Position) {
 	return positions
 }
 
-// segmentPage is the most segments that ExportSegments returns.
-const segmentPage = 64
+// segmentPageSize is the most segments that ExportSegments returns.
+const segmentPageSize = 64
 
 // ExportSegments returns one page of the Merkle tree segments for the positions in (after, to], including their salts,
 // for an archive. An empty page means that there are no more.
 func (s *Store) ExportSegments(ctx context.Context, after, to Position) (page []json.RawMessage, err error) {
-	if err := s.sign(ctx); err != nil {
+	if err := s.signCheckpoint(ctx); err != nil {
 		return nil, err
 	}
 	page = []json.RawMessage{}
 	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
-		list, err := queryStored(ctx, tx, segmentsSQL, after, to, true, segmentPage)
+		list, err := queryStoredSegments(ctx, tx, segmentsSQL, after, to, true, segmentPageSize)
 		for i := 0; err == nil && i < len(list); i++ {
 			var text []byte
 			text, err = json.Marshal(&list[i])

@@ -16,10 +16,10 @@ type LogSize struct {
 }
 
 // The growth rate is estimated from the newest partitions that together cover a day. There is no estimate for a log
-// younger than minGrowth.
+// younger than minGrowthWindow.
 const (
-	day       = 24 * time.Hour
-	minGrowth = time.Hour
+	day             = 24 * time.Hour
+	minGrowthWindow = time.Hour
 )
 
 const logSizeSQL = `-- eventstore.logSize
@@ -73,7 +73,7 @@ func (s *Store) Size(ctx context.Context) (size LogSize, err error) {
 	if err != nil {
 		return size, fmt.Errorf("read the size of the log: %w", FromPg(err))
 	}
-	if covered >= minGrowth {
+	if covered >= minGrowthWindow {
 		size.PerDay = int64(float64(recent) * float64(day) / float64(covered))
 	}
 	return size, nil

@@ -21,11 +21,11 @@ import (
 
 // The retry delays that temporary errors suggest in RetryAfter.
 const (
-	retryRebuilding  = 1 * time.Second
-	retryUnavailable = 1 * time.Second
-	retryDiskFull    = 5 * time.Second
-	retryBusy        = 250 * time.Millisecond
-	retryNoPartition = 1 * time.Second
+	retryAfterRebuilding  = 1 * time.Second
+	retryAfterUnavailable = 1 * time.Second
+	retryAfterDiskFull    = 5 * time.Second
+	retryAfterBusy        = 250 * time.Millisecond
+	retryAfterNoPartition = 1 * time.Second
 )
 
 // codeBySQLState has the SQLSTATEs that Leat's own functions raise.
@@ -82,15 +82,15 @@ func FromPg(err error) error {
 		return err
 	}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return fromState(pg, err)
+		return errorFromSQLState(pg, err)
 	}
 	if Unreachable(err) {
-		return unavailable(err)
+		return unavailableError(err)
 	}
 	return err
 }
 
-func fromState(pg *pgconn.PgError, err error) error {
+func errorFromSQLState(pg *pgconn.PgError, err error) error {
 	if code, ok := codeBySQLState[pg.Code]; ok {
 		e := &Error{Code: code, Message: pg.Message, Field: pg.ColumnName, Index: -1, Cause: err}
 		if i, bad := strconv.Atoi(pg.ConstraintName); bad == nil {
@@ -100,16 +100,16 @@ func fromState(pg *pgconn.PgError, err error) error {
 		if e.Field != "" { // strip the field name, which the message includes only for SQL callers
 			e.Message = strings.TrimPrefix(e.Message, e.Field+" ")
 		}
-		e.Resume = resumeOf(pg.Detail)
+		e.Resume = parseResumePosition(pg.Detail)
 		if first, bad := ParsePosition(pg.Detail); bad == nil && code == EventsGone {
 			e.First = first
 		}
 		switch code {
 		case ViewsRebuilding:
 			e.Message = "The queue views are being rebuilt from the log; try again soon."
-			e.RetryAfter = retryRebuilding
+			e.RetryAfter = retryAfterRebuilding
 		case DiskLow:
-			e.RetryAfter = retryDiskFull
+			e.RetryAfter = retryAfterDiskFull
 		case QueueFull:
 			e.RetryAfter = RetryFull
 		}
@@ -121,18 +121,18 @@ func fromState(pg *pgconn.PgError, err error) error {
 			Code:       DiskFull,
 			Message:    "The disk of the database is full. Purging messages does not help, since the log keeps them: give the database more space.",
 			Index:      -1,
-			RetryAfter: retryDiskFull,
+			RetryAfter: retryAfterDiskFull,
 			Uncertain:  mayHaveCommitted(err),
 			Cause:      err,
 		}
 	case Unreachable(err):
-		return unavailable(err)
+		return unavailableError(err)
 	case pg.Code == "23514" && pg.SchemaName == "leat" && pg.TableName == "events": // the error says: no partition found for row
 		return &Error{
 			Code:       Busy,
 			Message:    "The log has no partition for new events. A broker makes one within seconds; select leat.make_partitions() does it now.",
 			Index:      -1,
-			RetryAfter: retryNoPartition,
+			RetryAfter: retryAfterNoPartition,
 			Cause:      err,
 		}
 	case pg.Code == "XX000" && strings.HasPrefix(pg.Message, "cache lookup failed for function"): // the function was replaced after the call was planned
@@ -140,7 +140,7 @@ func fromState(pg *pgconn.PgError, err error) error {
 			Code:       Busy,
 			Message:    "A newer broker has just replaced the SQL functions; try again.",
 			Index:      -1,
-			RetryAfter: retryBusy,
+			RetryAfter: retryAfterBusy,
 			Cause:      err,
 		}
 	case pg.Code == "55P03", pg.Code == "40P01", pg.Code == "40001": // lock not available, deadlock, serialization
@@ -148,7 +148,7 @@ func fromState(pg *pgconn.PgError, err error) error {
 			Code:       Busy,
 			Message:    "Another transaction holds what this call needs; try again.",
 			Index:      -1,
-			RetryAfter: retryBusy,
+			RetryAfter: retryAfterBusy,
 			Cause:      err,
 		}
 	default:
@@ -156,9 +156,9 @@ func fromState(pg *pgconn.PgError, err error) error {
 	}
 }
 
-// resumeOf parses the detail of an error about a position in a stream: the position where
+// parseResumePosition parses the detail of an error about a position in a stream: the position where
 // the caller can continue.
-func resumeOf(detail string) *StreamPosition {
+func parseResumePosition(detail string) *StreamPosition {
 	p, err := ParseStreamPosition(detail)
 	if err != nil {
 		return nil
@@ -166,12 +166,12 @@ func resumeOf(detail string) *StreamPosition {
 	return &p
 }
 
-func unavailable(err error) *Error {
+func unavailableError(err error) *Error {
 	return &Error{
 		Code:       DatabaseUnavailable,
 		Message:    cmp.Or(exhaustedResource(err), "The database cannot be reached or cannot serve now; try again."),
 		Index:      -1,
-		RetryAfter: retryUnavailable,
+		RetryAfter: retryAfterUnavailable,
 		Uncertain:  mayHaveCommitted(err),
 		Cause:      err,
 	}

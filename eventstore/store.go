@@ -33,13 +33,13 @@ type Store struct {
 		Check(ctx context.Context) (released bool, err error)
 	}
 
-	pool *pgxpool.Pool
-	gaps atomic.Pointer[string] // the log ranges found missing at the last check for manually dropped partitions
+	pool            *pgxpool.Pool
+	lastSeenLogGaps atomic.Pointer[string] // the log ranges found missing at the last check for manually dropped partitions
 
-	durable, replicated atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
-	prunedTo            atomic.Int64 // where the log began at the last pruneHistory
-	restoreMarker       atomic.Pointer[restoreMarker]
-	lastSigned          atomic.Pointer[evidence.Checkpoint] // the last checkpoint that was signed
+	durableTo, replicatedTo atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
+	prunedTo                atomic.Int64 // where the log began at the last pruneHistory
+	restoreMarker           atomic.Pointer[restoreMarker]
+	lastSigned              atomic.Pointer[evidence.Checkpoint] // the last checkpoint that was signed
 }
 
 // New makes a Store for a migrated database.
@@ -50,9 +50,9 @@ type querier interface {
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
 }
 
-// logSettingsSQL makes PostgreSQL use the indexes, even if the log was never analyzed. It also sets UTF-8, in case the
+// forceIndexScansSQL makes PostgreSQL use the indexes, even if the log was never analyzed. It also sets UTF-8, in case the
 // session has another client encoding.
-const logSettingsSQL = `-- eventstore.logSettings
+const forceIndexScansSQL = `-- eventstore.logSettings
 select set_config('enable_seqscan', 'off', true),
        set_config('enable_bitmapscan', 'off', true),
        set_config('jit', 'off', true),
@@ -61,7 +61,7 @@ select set_config('enable_seqscan', 'off', true),
 // withIndexScans runs the callback in a transaction whose planner settings force index scans, for reading events.
 func (s *Store) withIndexScans(ctx context.Context, do func(tx pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
+		if _, err := tx.Exec(ctx, forceIndexScansSQL); err != nil {
 			return err
 		}
 		return do(tx)
@@ -100,7 +100,7 @@ const SettlePatience = 5 * time.Second
 // less often.
 var settledBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}
 
-const behindSettledSQL = `-- eventstore.behindSettled
+const firstUnsettledTimeSQL = `-- eventstore.behindSettled
 select e.at
 from leat_core.next_event($1::bigint + 1) e
 where e.position <= $2`
@@ -114,7 +114,7 @@ func (s *Store) Settle(ctx context.Context, to Position, older time.Time, timeou
 		if err != nil || settled >= to {
 			return settled, err
 		}
-		rows, err := s.pool.Query(ctx, behindSettledSQL, settled, to)
+		rows, err := s.pool.Query(ctx, firstUnsettledTimeSQL, settled, to)
 		if err != nil {
 			return 0, FromPg(err)
 		}

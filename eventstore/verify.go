@@ -14,26 +14,26 @@ type chainCheck ChainPage
 
 // Limits on how much of the hash chain one call verifies (a page), which takes a few tenths of a second.
 const (
-	pageSeals  = 1000
-	pageEvents = 1_000_000
-	pageBytes  = 128 << 20
+	maxSealsPerPage  = 1000
+	maxEventsPerPage = 1_000_000
+	maxBytesPerPage  = 128 << 20
 )
 
 const sealsSQL = `-- eventstore.seals
 select n.position, n.data from leat_core.log_notes('log.sealed', $1, $2) n`
 
 // The lock keeps retention from dropping partitions while they are read.
-const keepLogSQL = `-- eventstore.keepLog
+const blockPartitionDropsSQL = `-- eventstore.keepLog
 lock table only leat.events in access share mode`
 
 // inSnapshot runs the callback in a repeatable read transaction that forces index scans. All its statements share one
 // snapshot, and so see the same erasures. It locks the log against retention before taking the snapshot.
 func (s *Store) inSnapshot(ctx context.Context, do func(tx pgx.Tx) error) error {
 	return pgx.BeginTxFunc(ctx, s.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, keepLogSQL); err != nil {
+		if _, err := tx.Exec(ctx, blockPartitionDropsSQL); err != nil {
 			return err
 		}
-		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
+		if _, err := tx.Exec(ctx, forceIndexScansSQL); err != nil {
 			return err
 		}
 		return do(tx)
@@ -42,11 +42,11 @@ func (s *Store) inSnapshot(ctx context.Context, do func(tx pgx.Tx) error) error 
 
 // ChainStart returns where the chain begins: before the first event that is still in the log.
 func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
-	dropped, err := readDropped(ctx, s.pool, nil)
+	dropped, err := readLogDroppedEvent(ctx, s.pool, nil)
 	if err != nil {
 		return start, fmt.Errorf("find the beginning of the chain: %w", FromPg(err))
 	}
-	if start = dropped.sealsBegin(); len(dropped.Kept) > 0 {
+	if start = dropped.chainStart(); len(dropped.Kept) > 0 {
 		start.To, start.Seal = 0, dropped.event
 	}
 	return start, nil
@@ -73,7 +73,7 @@ func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Diges
 	return page, nil
 }
 
-const sealAtSQL = `-- eventstore.sealAt
+const sealUnchangedSQL = `-- eventstore.sealAt
 select e.data ->> 'digest' = $2 and e.data ->> 'to' = $3::text
 from leat_core.event($1) e
 where e.kind = 'log.sealed'
@@ -82,19 +82,19 @@ select true
 from leat.log_begin b
 where b.first_position > $1`
 
-// checkBegin checks that the hash chain seal from which verification resumes still exists unchanged, unless retention
+// checkStartingSeal checks that the hash chain seal from which verification resumes still exists unchanged, unless retention
 // has dropped it.
-func (p *chainCheck) checkBegin(ctx context.Context, tx pgx.Tx) error {
+func (p *chainCheck) checkStartingSeal(ctx context.Context, tx pgx.Tx) error {
 	if p.Begin.Seal == 0 {
 		return nil
 	}
-	rows, err := tx.Query(ctx, sealAtSQL, p.Begin.Seal, p.Begin.Digest.String(), p.Begin.To.String())
+	rows, err := tx.Query(ctx, sealUnchangedSQL, p.Begin.Seal, p.Begin.Digest.String(), p.Begin.To.String())
 	if err != nil {
 		return err
 	}
 	same, err := pgx.CollectRows(rows, pgx.RowTo[bool])
 	if err == nil && !slices.Contains(same, true) {
-		p.fault(ChainFault{
+		p.addFault(ChainFault{
 			Kind: FaultLink, From: p.Begin.To, To: p.Begin.To, Seal: p.Begin.Seal,
 			Detail: "there is no such seal: the log has changed, or this is another log",
 		})
@@ -108,18 +108,18 @@ func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *Digest) erro
 
 // verifyUpTo verifies one page of the hash chain, ignoring seals that begin after the given position.
 func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, last Position) error {
-	seals, err := p.seals(ctx, tx)
+	seals, err := p.readNextSeals(ctx, tx)
 	if err != nil {
 		return err
 	}
 	seals = slices.DeleteFunc(seals, func(s Seal) bool { return s.From > last })
-	spans, err := readSpans(ctx, tx, p.Begin.To)
+	spans, err := readPartitionSpans(ctx, tx, p.Begin.To)
 	if err != nil {
 		return err
 	}
-	for len(seals) > 0 && p.Events < pageEvents && p.Bytes < pageBytes {
+	for len(seals) > 0 && p.Events < maxEventsPerPage && p.Bytes < maxBytesPerPage {
 		n, events := 1, seals[0].Events
-		for n < len(seals) && events < sealEvents && seals[n].From == seals[n-1].To+1 && spans.indexOf(seals[n].To) == spans.indexOf(seals[0].To) {
+		for n < len(seals) && events < maxEventsPerSeal && seals[n].From == seals[n-1].To+1 && spans.indexOf(seals[n].To) == spans.indexOf(seals[0].To) {
 			events += seals[n].Events
 			n++
 		}
@@ -140,10 +140,10 @@ func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, 
 	return nil
 }
 
-// seals reads the next batch of hash chain seals, and checks that each continues the previous one. An unreadable or
+// readNextSeals reads the next batch of hash chain seals, and checks that each continues the previous one. An unreadable or
 // inconsistent seal is recorded as a fault and omitted from the result.
-func (p *chainCheck) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err error) {
-	rows, err := tx.Query(ctx, sealsSQL, p.Begin.Seal, pageSeals)
+func (p *chainCheck) readNextSeals(ctx context.Context, tx pgx.Tx) (seals []Seal, err error) {
+	rows, err := tx.Query(ctx, sealsSQL, p.Begin.Seal, maxSealsPerPage)
 	if err != nil {
 		return nil, err
 	}
@@ -158,14 +158,14 @@ func (p *chainCheck) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err er
 		seal, bad := parseSeal(data)
 		seal.Position = event
 		if bad != nil {
-			p.fault(ChainFault{Kind: FaultSeal, From: event, To: event, Seal: event, Detail: "the seal cannot be read: " + bad.Error()})
+			p.addFault(ChainFault{Kind: FaultSeal, From: event, To: event, Seal: event, Detail: "the seal cannot be read: " + bad.Error()})
 		} else if p.checkContinues(&seal, last) {
 			last = sealPoint(seal)
 			seals = append(seals, seal)
 		}
 		return nil
 	})
-	p.More = read == pageSeals
+	p.More = read == maxSealsPerPage
 	return seals, err
 }
 
@@ -185,13 +185,13 @@ func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
 	case sealDigest(s) != s.Digest:
 		fault.Detail = "the seal's digest does not match its content"
 	case s.From > last.To+1:
-		p.fault(ChainFault{
+		p.addFault(ChainFault{
 			Kind: FaultLink, From: last.To + 1, To: s.From - 1, Seal: s.Position,
 			Detail: "the seal of these positions is missing",
 		})
 		return true
 	case s.Previous != last.Digest:
-		p.fault(ChainFault{
+		p.addFault(ChainFault{
 			Kind: FaultLink, From: last.To, To: s.From, Seal: s.Position,
 			Detail: fmt.Sprintf("the seal follows on %s, and not on %s", s.Previous, last.Digest),
 		})
@@ -199,7 +199,7 @@ func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
 	default:
 		return true
 	}
-	p.fault(fault)
+	p.addFault(fault)
 	return false
 }
 
@@ -218,7 +218,7 @@ func isConsistentSeal(s *Seal) bool {
 	return to == s.To && events == s.Events && s.To >= s.From
 }
 
-func (p *chainCheck) fault(f ChainFault) { p.Faults = append(p.Faults, f) }
+func (p *chainCheck) addFault(f ChainFault) { p.Faults = append(p.Faults, f) }
 
 // verifyBlocks rehashes the events of consecutive hash chain blocks, and compares the results with the sealed digests.
 // It returns the recomputed blocks.
@@ -249,7 +249,7 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		if pending[0].format1 {
 			b.addFormat1(row)
 		} else if fault := d.add(&b, position, row); fault != "" {
-			p.fault(ChainFault{Kind: FaultChanged, From: position, To: position, Seal: pending[0].seal, Sealed: 1, Found: 1, Detail: fault})
+			p.addFault(ChainFault{Kind: FaultChanged, From: position, To: position, Seal: pending[0].seal, Sealed: 1, Found: 1, Detail: fault})
 		}
 		if p.Events++; Kind(row[kindColumn]) == MessageErased {
 			p.noteErasure(position)
@@ -306,7 +306,7 @@ func (p *chainCheck) compare(sealed sealedBlock, found Block) {
 	default:
 		f.Kind, f.Detail = FaultChanged, "at least one event has changed"
 	}
-	p.fault(f)
+	p.addFault(f)
 }
 
 // Verification reads the whole log, but must not lock all of it at once. So it reads one span (a few partitions) at a
@@ -315,19 +315,19 @@ func (p *chainCheck) compare(sealed sealedBlock, found Block) {
 
 const endOfLog = Position(math.MaxInt64)
 
-// spans divides the log into ranges of a few partitions each, given by their last positions.
-type spans []Position
+// partitionSpans divides the log into ranges of a few partitions each, given by their last positions.
+type partitionSpans []Position
 
-const spansSQL = `-- eventstore.spans
+const partitionSpansSQL = `-- eventstore.spans
 select upper(p.range) - 1 from unnest(leat_core.parts($1)) with ordinality p (range, n) where p.n % 8 = 0 order by 1`
 
-func readSpans(ctx context.Context, tx pgx.Tx, after Position) (spans, error) {
-	rows, _ := tx.Query(ctx, spansSQL, after)
+func readPartitionSpans(ctx context.Context, tx pgx.Tx, after Position) (partitionSpans, error) {
+	rows, _ := tx.Query(ctx, partitionSpansSQL, after)
 	return pgx.CollectRows(rows, pgx.RowTo[Position])
 }
 
 // indexOf returns the index of the span that contains a position.
-func (s spans) indexOf(p Position) int {
+func (s partitionSpans) indexOf(p Position) int {
 	i, _ := slices.BinarySearch(s, p)
 	return i
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// droppedData is the part of a log.dropped event's data that leat_core.log_base does not give.
-type droppedData struct {
+// logDroppedData is the part of a log.dropped event's data that leat_core.log_base does not give.
+type logDroppedData struct {
 	From   Position `json:"from"`
 	To     Position `json:"to"`
 	Bytes  int64    `json:"bytes"`            // disk size of the replaced partitions
@@ -23,7 +23,7 @@ type droppedData struct {
 	latest bool
 }
 
-const droppedSQL = `-- eventstore.dropped
+const logDroppedEventSQL = `-- eventstore.dropped
 select jsonb_build_object('to', e.data -> 'to', 'digest', e.data -> 'digest', 'kept', e.data -> 'kept'),
        e.position,
        exists (select from leat.log_begin b where b.event = e.position)
@@ -31,13 +31,13 @@ from (select coalesce($1::bigint, (select b.event from leat.log_begin b)) as pla
 cross join lateral leat_core.event(p.place) e
 where e.kind = 'log.dropped'`
 
-// readDropped reads the log.dropped event at a position. nil stands for the latest one.
-func readDropped(ctx context.Context, db session, event *Position) (droppedData, error) {
+// readLogDroppedEvent reads the log.dropped event at a position. nil stands for the latest one.
+func readLogDroppedEvent(ctx context.Context, db poolOrTx, event *Position) (logDroppedData, error) {
 	var (
-		d    droppedData
+		d    logDroppedData
 		data []byte
 	)
-	switch err := db.QueryRow(ctx, droppedSQL, event).Scan(&data, &d.event, &d.latest); {
+	switch err := db.QueryRow(ctx, logDroppedEventSQL, event).Scan(&data, &d.event, &d.latest); {
 	case errors.Is(err, pgx.ErrNoRows):
 		return d, nil
 	case err != nil:
@@ -47,16 +47,16 @@ func readDropped(ctx context.Context, db session, event *Position) (droppedData,
 	return d, err
 }
 
-// sealsBegin returns the hash chain state from which the first seal still in the log continues.
-func (d *droppedData) sealsBegin() ChainPoint {
+// chainStart returns the hash chain state from which the first seal still in the log continues.
+func (d *logDroppedData) chainStart() ChainPoint {
 	if d.Digest == nil {
 		return ChainPoint{}
 	}
 	return ChainPoint{To: d.To, Digest: *d.Digest}
 }
 
-// blocks returns the hash chain blocks of the events that retention kept. Their ranges cover all positions up to d.To.
-func (d *droppedData) blocks() []sealedBlock {
+// keptBlocks returns the hash chain blocks of the events that retention kept. Their ranges cover all positions up to d.To.
+func (d *logDroppedData) keptBlocks() []sealedBlock {
 	blocks := blocksOf([]Seal{{From: 1, Blocks: d.Kept, Position: d.event}})
 	if len(blocks) > 0 {
 		blocks[len(blocks)-1].To = d.To
@@ -68,20 +68,20 @@ func (d *droppedData) blocks() []sealedBlock {
 // checks them against their log.dropped event, and otherwise it checks seals. A ChainPoint among kept events has the
 // log.dropped event as its Seal, and the chain's digest at the end of the dropped range.
 func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) error {
-	dropped, err := readDropped(ctx, tx, &p.Begin.Seal)
+	dropped, err := readLogDroppedEvent(ctx, tx, &p.Begin.Seal)
 	if err != nil {
 		return err
 	}
-	if len(dropped.Kept) > 0 && dropped.sealsBegin().Digest == p.Begin.Digest {
+	if len(dropped.Kept) > 0 && dropped.chainStart().Digest == p.Begin.Digest {
 		if p.Begin.To < dropped.To {
-			return p.verifyKept(ctx, tx, &dropped)
+			return p.verifyKeptEvents(ctx, tx, &dropped)
 		}
 		p.Begin.Seal, p.End.Seal = 0, 0
 	}
-	if err := p.checkBegin(ctx, tx); err != nil {
+	if err := p.checkStartingSeal(ctx, tx); err != nil {
 		return err
 	}
-	if err := p.checkDropped(ctx, tx); err != nil {
+	if err := p.checkDroppedRangeEmpty(ctx, tx); err != nil {
 		return err
 	}
 	return p.verify(ctx, tx, expect)
@@ -90,18 +90,18 @@ func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) 
 const firstEventSQL = `-- eventstore.firstEvent
 select e.position from leat.events e where e.position <= $1 order by e.position limit 1`
 
-// checkDropped verifies that no events remain in the range that the chain skips because retention dropped all of it.
-func (p *chainCheck) checkDropped(ctx context.Context, tx pgx.Tx) error {
+// checkDroppedRangeEmpty verifies that no events remain in the range that the chain skips because retention dropped all of it.
+func (p *chainCheck) checkDroppedRangeEmpty(ctx context.Context, tx pgx.Tx) error {
 	if p.Begin.Seal > 0 || p.Begin.To == 0 {
 		return nil
 	}
-	if dropped, err := readDropped(ctx, tx, nil); err != nil || len(dropped.Kept) > 0 {
+	if dropped, err := readLogDroppedEvent(ctx, tx, nil); err != nil || len(dropped.Kept) > 0 {
 		return err
 	}
 	var first Position
 	rows, _ := tx.Query(ctx, firstEventSQL, pgx.QueryExecModeCacheDescribe, p.Begin.To)
 	_, err := pgx.ForEachRow(rows, []any{&first}, func() error {
-		p.fault(ChainFault{Kind: FaultAdded, From: first, To: p.Begin.To, Found: 1, Detail: "there are events, although retention has dropped these positions"})
+		p.addFault(ChainFault{Kind: FaultAdded, From: first, To: p.Begin.To, Found: 1, Detail: "there are events, although retention has dropped these positions"})
 		return nil
 	})
 	return err
@@ -110,12 +110,12 @@ func (p *chainCheck) checkDropped(ctx context.Context, tx pgx.Tx) error {
 const anySealSQL = `-- eventstore.anySeal
 select count(*) from (` + newestSealSQL + `) s`
 
-func (p *chainCheck) verifyKept(ctx context.Context, tx pgx.Tx, dropped *droppedData) error {
+func (p *chainCheck) verifyKeptEvents(ctx context.Context, tx pgx.Tx, dropped *logDroppedData) error {
 	if !dropped.latest {
 		return NewError(EventsGone, "Retention has compacted the log since the previous page. Verify it again, or start a new archive.")
 	}
-	for _, block := range dropped.blocks() {
-		if block.To <= p.Begin.To || p.Events >= pageEvents || p.Bytes >= pageBytes {
+	for _, block := range dropped.keptBlocks() {
+		if block.To <= p.Begin.To || p.Events >= maxEventsPerPage || p.Bytes >= maxBytesPerPage {
 			continue
 		}
 		if err := p.verifyKeptBlock(ctx, tx, block); err != nil {
@@ -127,14 +127,14 @@ func (p *chainCheck) verifyKept(ctx context.Context, tx pgx.Tx, dropped *dropped
 	return tx.QueryRow(ctx, anySealSQL).Scan(&p.Seals) // log.dropped counts as a seal only if the log has seals
 }
 
-const acceptKeptSQL = `-- eventstore.acceptKept
+const overwriteKeptDigestsSQL = `-- eventstore.acceptKept
 update leat.events e set data = jsonb_set(e.data, '{kept}', $2::text::jsonb) where e.position = $1`
 
 // ImportKeptTx verifies imported events that had survived retention against the digests in their log.dropped event. On
 // a mismatch it overwrites those digests with the actual ones, and the caller must either roll back or drop all hash
 // chain seals.
 func ImportKeptTx(ctx context.Context, tx pgx.Tx, event Position) ([]ChainFault, error) {
-	dropped, err := readDropped(ctx, tx, &event)
+	dropped, err := readLogDroppedEvent(ctx, tx, &event)
 	if err != nil {
 		return nil, err
 	}
@@ -142,13 +142,13 @@ func ImportKeptTx(ctx context.Context, tx pgx.Tx, event Position) ([]ChainFault,
 		return nil, errors.New("the archive ends before the log.dropped event of its first files: run leat archive again")
 	}
 	var check chainCheck
-	found, err := check.verifyBlocks(ctx, tx, dropped.blocks())
+	found, err := check.verifyBlocks(ctx, tx, dropped.keptBlocks())
 	if err != nil || len(check.Faults) == 0 {
 		return nil, err
 	}
 	data, err := json.Marshal(found)
 	if err == nil {
-		_, err = tx.Exec(ctx, acceptKeptSQL, event, string(data))
+		_, err = tx.Exec(ctx, overwriteKeptDigestsSQL, event, string(data))
 	}
 	return check.Faults, err
 }

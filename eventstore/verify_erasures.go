@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/internal/tree"
 )
 
-// checkClaims finds the erasure behind each rewritten field.
-func (p *chainCheck) checkClaims(ctx context.Context, tx pgx.Tx, claims []tree.Claim) error {
+// checkRewriteClaims finds the erasure behind each rewritten field.
+func (p *chainCheck) checkRewriteClaims(ctx context.Context, tx pgx.Tx, claims []tree.Claim) error {
 	if len(claims) == 0 {
 		return nil
 	}
@@ -33,7 +33,7 @@ func (p *chainCheck) checkClaims(ctx context.Context, tx pgx.Tx, claims []tree.C
 			return err
 		}
 		if erasure == 0 { // stop at the first unexplained change: each search may read the rest of the log
-			p.fault(ChainFault{Kind: FaultChanged, From: c.Position, To: c.Position, Sealed: 1, Found: 1, Detail: c.Unaccounted().Error()})
+			p.addFault(ChainFault{Kind: FaultChanged, From: c.Position, To: c.Position, Sealed: 1, Found: 1, Detail: c.Unaccounted().Error()})
 			return nil
 		}
 		p.noteErasure(erasure)
@@ -68,7 +68,7 @@ func readResealExemption(ctx context.Context, tx pgx.Tx) (r resealExemption, err
 	if err := tx.QueryRow(ctx, lastRestoreSQL, endOfLog).Scan(&r.lastRestore); err != nil {
 		return r, err
 	}
-	dropped, err := readDropped(ctx, tx, nil)
+	dropped, err := readLogDroppedEvent(ctx, tx, nil)
 	if err != nil || dropped.event == 0 {
 		return r, err
 	}

@@ -38,7 +38,7 @@ func (c *OfflineChain) Note(e *wire.Event) error {
 		}
 		for i, id := range e.Messages {
 			if data.Payloads[i] != nil {
-				c.erased[Position(id)] = erasure{e.Position, contents{unhex(data.Payloads[i]), unhex(data.Headers[i])}}
+				c.erased[Position(id)] = erasure{e.Position, contentDigests{unhex(data.Payloads[i]), unhex(data.Headers[i])}}
 			}
 		}
 	}
@@ -77,14 +77,14 @@ func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Posi
 	return unsalted, 0, nil
 }
 
-// intact reports whether a message listed in an erasure is either erased, or still matches the digests that the erasure
+// agreesWithErasure reports whether a message listed in an erasure is either erased, or still matches the digests that the erasure
 // recorded.
-func (c *OfflineChain) intact(row [][]byte) bool {
-	kept, fault := c.erased.contentsOf(Position(decodeInteger(row[positionColumn])), row)
+func (c *OfflineChain) agreesWithErasure(row [][]byte) bool {
+	kept, fault := c.erased.contentDigestsOf(Position(decodeInteger(row[positionColumn])), row)
 	if fault == "" {
 		return true
 	}
-	found := contentsOf(row)
+	found := contentDigestsOf(row)
 	return found.payload != nil && bytes.Equal(found.payload, kept.payload) && bytes.Equal(found.headers, kept.headers)
 }
 
@@ -95,7 +95,7 @@ func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Posi
 	for _, row := range rows {
 		if leaf, inTree := leaves[Position(decodeInteger(row[positionColumn]))]; inTree {
 			b.addLeaf(row, tlog.Hash(leaf))
-		} else if c.intact(row) {
+		} else if c.agreesWithErasure(row) {
 			unsaltedHasher(c.erased, false)(&b, row)
 		} else {
 			return false
@@ -108,18 +108,18 @@ func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Posi
 // ends and guessed are the known seal boundaries and the channels with guessed IDs, as in ImportedLog.
 func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, guessed []GuessedChannel) bool {
 	s := &c.search
-	if s.ids == nil {
-		s.guessedChannels, s.ids = guessed, map[ChannelID]ChannelID{}
+	if s.candidateIDs == nil {
+		s.guessedChannels, s.candidateIDs = guessed, map[ChannelID]ChannelID{}
 		for _, g := range guessed {
-			s.ids[g.ID] = g.ID
+			s.candidateIDs[g.ID] = g.ID
 		}
 	}
 	for _, row := range rows {
-		if !c.intact(row) {
+		if !c.agreesWithErasure(row) {
 			return false
 		}
 	}
-	s.seal, s.rows, s.erased, s.budget, s.splitPoints = seal, rows, c.erased, searchBudget, nil
+	s.seal, s.rows, s.erased, s.hashBytesLeft, s.splitPoints = seal, rows, c.erased, maxSealSearchBytes, nil
 	if seal.Algorithm == "" {
 		s.splitPoints = slices.Clone(ends)
 	}
@@ -127,14 +127,14 @@ func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, gues
 	end := sort.Search(len(guessed), func(i int) bool { return guessed[i].First > seal.To })
 	for gaps, widest := range maxSkippedIDsPerGap {
 		for _, s.format1 = range []bool{false, true} {
-			if s.try(first, end, gaps, widest) {
+			if s.tryIDGaps(first, end, gaps, widest) {
 				return true
 			}
 		}
 	}
 	for more := 1; more <= 2 && seal.Algorithm == ""; more++ {
 		for _, s.format1 = range []bool{false, true} {
-			if s.split(more, seal.To) {
+			if s.trySplitPoints(more, seal.To) {
 				return true
 			}
 		}

@@ -11,8 +11,8 @@ import (
 // checkSegments compares the Merkle tree with the events of a range that were just hashed. Anyone who alters events can
 // recompute their block digests, so only this check ties them to a signed checkpoint.
 func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *digester, after, to Position) error {
-	if d.uncovered > 0 {
-		p.fault(ChainFault{Kind: FaultAdded, From: d.uncovered, To: d.uncovered, Found: 1, Detail: "the event is not in the Merkle tree"})
+	if d.uncoveredPosition > 0 {
+		p.addFault(ChainFault{Kind: FaultAdded, From: d.uncoveredPosition, To: d.uncoveredPosition, Found: 1, Detail: "the event is not in the Merkle tree"})
 	}
 	var claims []tree.Claim
 	for _, s := range d.segments {
@@ -23,10 +23,10 @@ func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *digester, 
 		}
 		some, err := s.Verify()
 		if claims = append(claims, some...); err != nil {
-			p.fault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Detail: err.Error()})
+			p.addFault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Detail: err.Error()})
 		}
 	}
-	return p.checkClaims(ctx, tx, claims)
+	return p.checkRewriteClaims(ctx, tx, claims)
 }
 
 // rootsSQL returns the Merkle segments of a range, and the segment that precedes them.
@@ -69,14 +69,14 @@ func (p *chainCheck) verifyRoots(ctx context.Context, tx pgx.Tx, seals []Seal) e
 	err := eachRoot(ctx, tx, seals[0].From, seals[len(seals)-1].To, func(s *tree.Stored, linked bool) {
 		switch seal := waiting[s.To]; {
 		case seal == nil:
-			p.fault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Detail: "this part of the Merkle tree has no seal"})
+			p.addFault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Detail: "this part of the Merkle tree has no seal"})
 		case linked && s.From == seal.From && s.Size == seal.Size && s.Root == seal.Root && s.Size-s.First == seal.Events:
 			delete(waiting, s.To)
 		}
 	})
 	for _, seal := range seals {
 		if waiting[seal.To] != nil {
-			p.fault(ChainFault{Kind: FaultSeal, From: seal.From, To: seal.To, Seal: seal.Position, Detail: brokenTreeReason})
+			p.addFault(ChainFault{Kind: FaultSeal, From: seal.From, To: seal.To, Seal: seal.Position, Detail: brokenTreeReason})
 		}
 	}
 	return err
@@ -90,7 +90,7 @@ func (p *chainCheck) verifyKeptBlock(ctx context.Context, tx pgx.Tx, block seale
 	}
 	return eachRoot(ctx, tx, block.from, block.To, func(s *tree.Stored, linked bool) {
 		if !linked {
-			p.fault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: block.seal, Detail: brokenTreeReason})
+			p.addFault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: block.seal, Detail: brokenTreeReason})
 		}
 	})
 }

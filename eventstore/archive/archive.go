@@ -45,7 +45,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 	if err := store.Create(); err != nil {
 		return m, 0, fmt.Errorf("make the archive: %w", err)
 	}
-	err = edit(ctx, from, dir, func(store storage.Store, current *layout.Manifest) error {
+	err = withLockedArchive(ctx, from, dir, func(store storage.Store, current *layout.Manifest) error {
 		defer func() { m = manifestOf(current) }()
 		for _, f := range current.Files { // a run may have ended before recording its last file in the log
 			if err := writer.Note(ctx, from, &f); err != nil && !writer.IsDropped(err) {
@@ -113,7 +113,7 @@ func writeLocked(ctx context.Context, m *layout.Manifest, from Source, dir stora
 // AddIndexes builds an index for each archive file whose index is missing, invalid or from an earlier release. It
 // returns the manifest and the number of files indexed, and calls progress after each file. It needs no broker.
 func AddIndexes(ctx context.Context, location string, progress func(done, end eventstore.Position)) (all Manifest, added int, err error) {
-	err = (&ownerGuard{mustExist: true}).edit(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
+	err = (&ownerGuard{mustExist: true}).withLockedArchive(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
 		var damage layout.DamageList
 		added, err = m.AddIndexes(ctx, dir, &damage, progress)
 		all = manifestOf(m)
@@ -194,7 +194,7 @@ func Reach(ctx context.Context, dir string) error {
 // Repair reads every file of an archive. It copies the damaged ones from the log again, and rebuilds damaged indexes. It
 // returns the manifest and the number of repaired files, and ArchiveDamaged if the log no longer has the events of some.
 func Repair(ctx context.Context, from Source, location string) (all Manifest, repaired int, err error) {
-	err = (&ownerGuard{from: from, mustExist: true}).edit(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
+	err = (&ownerGuard{source: from, mustExist: true}).withLockedArchive(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
 		defer func() { all = manifestOf(m) }()
 		var names []string
 		for _, f := range m.Files {

@@ -34,7 +34,7 @@ func NewEraser(ctx context.Context, log ErasingLog, location string) (*Eraser, e
 	if err != nil {
 		return nil, err
 	}
-	e := &Eraser{log: log, location: location, session: erase.NewSession(log, dir), guard: ownerGuard{from: log, allowClosed: true}}
+	e := &Eraser{log: log, location: location, session: erase.NewSession(log, dir), guard: ownerGuard{source: log, allowClosed: true}}
 	if err := e.session.Reader.Pin(ctx); err != nil {
 		return nil, err
 	}
@@ -48,7 +48,7 @@ func (e *Eraser) Close() { e.session.Close() }
 // archive is closed, meaning that the log can no longer append to it: retention has dropped events that were not yet
 // archived, or the log was restored to an earlier point.
 func (e *Eraser) Check(ctx context.Context) (closed bool, err error) {
-	return e.guard.probe(ctx, e.session.Dir.Store, e.session.Reader.Current())
+	return e.guard.checkWritable(ctx, e.session.Dir.Store, e.session.Reader.Current())
 }
 
 // Plan finds an erasure's messages and their state in the log, and notes which of their files are damaged. If list is true,
@@ -61,15 +61,15 @@ func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*Era
 // when that erasure began; later messages stay.
 func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
 	var others bool
-	err = e.guard.edit(ctx, e.location, func(dir storage.Store, m *layout.Manifest) (err error) {
-		if e.session.Manifest, e.session.Dir.Store = m, dir; e.guard.closed {
+	err = e.guard.withLockedArchive(ctx, e.location, func(dir storage.Store, m *layout.Manifest) (err error) {
+		if e.session.Manifest, e.session.Dir.Store = m, dir; e.guard.archiveClosed {
 			left, err = e.session.ApplyClosed(ctx, e.log, plan, reason)
 		} else {
 			left, others, err = e.session.ApplyPlan(ctx, e.log, plan, end, reason)
 		}
 		return err
 	})
-	if err == nil && !e.guard.closed && !others {
+	if err == nil && !e.guard.archiveClosed && !others {
 		_, _, err = Write(ctx, e.log, e.location, "", func(_, _ eventstore.Position) {}) // archive the erasure's own events
 	}
 	return left, err
@@ -118,8 +118,8 @@ type Revived struct {
 	Schedules []string
 }
 
-// publishedSource is the part of an ErasingLog that looks messages up.
-type publishedSource interface {
+// messageLookup is the part of an ErasingLog that looks messages up.
+type messageLookup interface {
 	Source
 	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
 }
@@ -131,11 +131,11 @@ func FindRevived(ctx context.Context, log ErasingLog, dir string) (Revived, erro
 	if damage != nil && !layout.IsDamage(damage) {
 		return Revived{}, damage
 	}
-	found, err := revivedIn(ctx, erased, log)
+	found, err := findUndoneErasures(ctx, erased, log)
 	return found, cmp.Or(err, damage)
 }
 
-func revivedIn(ctx context.Context, all Erased, log publishedSource) (found Revived, err error) {
+func findUndoneErasures(ctx context.Context, all Erased, log messageLookup) (found Revived, err error) {
 	for e, err := range log.Events(ctx, eventstore.ScheduleDeclared, 0) {
 		var data struct{ Schedule string }
 		if err != nil {
@@ -194,7 +194,7 @@ func PublishedAt(dir string, ids []eventstore.MessageID) (map[eventstore.Message
 // Erase applies the log's erasures to an archive, as Write does. In events that the log has dropped, it also erases
 // other data that matches the selection: occurrences of the routing key, and former schedules.
 func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
-	err = edit(ctx, from, dir, func(dir storage.Store, m *layout.Manifest) error {
+	err = withLockedArchive(ctx, from, dir, func(dir storage.Store, m *layout.Manifest) error {
 		left, err = erase.ApplySelection(ctx, m, from, dir, &r)
 		return err
 	})
@@ -216,14 +216,14 @@ func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, e
 			return false, cmp.Or(err, damage)
 		}
 	}
-	return (&ownerGuard{from: from, allowClosed: true}).probe(ctx, store, &m)
+	return (&ownerGuard{source: from, allowClosed: true}).checkWritable(ctx, store, &m)
 }
 
 // EraseClosed erases messages, and other data that matches a selection, in an archive that the log no longer appends
 // to. It also completes an interrupted call. The log's other erasures do not apply, because the log may have diverged
 // from the archive. Each rewritten file gets a receipt.
 func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
-	err = (&ownerGuard{from: from, allowClosed: true}).edit(ctx, dir, func(dir storage.Store, m *layout.Manifest) error {
+	err = (&ownerGuard{source: from, allowClosed: true}).withLockedArchive(ctx, dir, func(dir storage.Store, m *layout.Manifest) error {
 		w := erase.Locked(m, from, dir)
 		defer w.Close()
 		left, err = w.EraseClosed(ctx, from, ids, &r)

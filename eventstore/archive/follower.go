@@ -29,7 +29,7 @@ type Follower struct {
 	manifest         layout.Manifest // the manifest after the last run
 	lastRunSucceeded bool            // the last run succeeded
 	guard            ownerGuard
-	checker          checker
+	checker          integrityChecker
 }
 
 // Locate returns the normal form of an archive's location. It checks the settings of a bucket, but makes no request.
@@ -43,9 +43,9 @@ func Locate(location string) (string, error) {
 	return filepath.Abs(dir.String())
 }
 
-// enrollSQL registers the archive's location. It replaces a non-empty archive only if $3 is true, and otherwise returns
+// registerLocationSQL registers the archive's location. It replaces a non-empty archive only if $3 is true, and otherwise returns
 // that archive's location.
-const enrollSQL = `-- archive.enroll
+const registerLocationSQL = `-- archive.enroll
 with stays as (select a.location from leat.archiver a where a.location <> $1 and a.archived_to > 0 and not $3),
 other as (delete from leat.archiver a where a.location <> $1 and not exists (select from stays) returning a.location),
 enrolled as (
@@ -64,41 +64,41 @@ func Follow(ctx context.Context, pool *pgxpool.Pool, source ErasingSource, locat
 	if err != nil {
 		return nil, err
 	}
-	f := &Follower{pool: pool, source: source, dir: dir, interval: interval, guard: ownerGuard{from: source, db: new(Database)}}
-	f.checker.guard.from = source
-	if err := pool.QueryRow(ctx, enrollSQL, location, interval, false).Scan(&f.previousLocation); err != nil {
+	f := &Follower{pool: pool, source: source, dir: dir, interval: interval, guard: ownerGuard{source: source, db: new(Database)}}
+	f.checker.guard.source = source
+	if err := pool.QueryRow(ctx, registerLocationSQL, location, interval, false).Scan(&f.previousLocation); err != nil {
 		return nil, fmt.Errorf("begin to archive to %s: %w", location, eventstore.FromPg(err))
 	}
 	return f, nil
 }
 
-const unfollowSQL = `-- archive.unfollow
+const stopArchivingSQL = `-- archive.unfollow
 with stopped as (delete from leat.archiver), abandoned as (delete from leat.archive_erasures returning id)
 select count(*) from abandoned`
 
 // Unfollow ends continuous archiving, so that retention no longer waits. It returns how many erasures have not reached the archive.
 func Unfollow(ctx context.Context, pool *pgxpool.Pool) (erasures int, err error) {
-	if err := pool.QueryRow(ctx, unfollowSQL).Scan(&erasures); err != nil {
+	if err := pool.QueryRow(ctx, stopArchivingSQL).Scan(&erasures); err != nil {
 		return 0, fmt.Errorf("stop archiving: %w", eventstore.FromPg(err))
 	}
 	return erasures, nil
 }
 
-const failedSQL = `-- archive.failed
+const recordFailureSQL = `-- archive.failed
 update leat.archiver set failure = $2 where location = $1 and failure <> $2`
 
 // Run repairs damaged files, archives what is new, applies the erasures, and checks the files for which retention waits. It
 // does nothing while the archive has another writer, and fails if it belongs to another database.
 func (f *Follower) Run(ctx context.Context) error {
 	dir := f.dir.With(ctx)
-	err := f.admit(ctx, dir)
+	err := f.checkOwnerAndRegister(ctx, dir)
 	if err == nil {
 		err = f.runLocked(ctx, dir)
 	}
 	if errors.Is(err, storage.ErrLocked) {
 		return nil
 	} else if err == nil {
-		_, err = f.check(ctx, false)
+		_, err = f.runDueChecks(ctx, false)
 		return err
 	}
 	f.manifest, f.lastRunSucceeded, f.guard.matchedDigest = layout.Manifest{}, false, ""
@@ -107,7 +107,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		location, failure = f.previousLocation, err.Error()
 	}
 	if ctx.Err() == nil {
-		_, _ = f.pool.Exec(ctx, failedSQL, location, failure) // the caller reports the error in any case
+		_, _ = f.pool.Exec(ctx, recordFailureSQL, location, failure) // the caller reports the error in any case
 	}
 	return err
 }
@@ -115,8 +115,8 @@ func (f *Follower) Run(ctx context.Context) error {
 // progress is the row of leat.archiver.
 type progress struct {
 	archivedTo, erasedTo eventstore.Position
-	unfinished           bool
-	damaged              []string
+	runUnfinished        bool
+	damagedFiles         []string
 }
 
 const beginRunSQL = `-- archive.beginRun
@@ -125,16 +125,16 @@ from leat.archiver earlier
 where a.location = $1
 returning a.archived_to, a.erased_to, earlier.unfinished, a.damaged`
 
-// advanceSQL records how far the log is archived, but stops before the first message.erased event after position $4,
+// advanceArchivedToSQL records how far the log is archived, but stops before the first message.erased event after position $4,
 // which has not been applied to the files yet. This makes retention keep that event, which is all that stops brokers
 // from serving the erased content from the archive.
-const advanceSQL = `-- archive.advance
+const advanceArchivedToSQL = `-- archive.advance
 update leat.archiver
 set archived_to = greatest(archived_to, least($2, (select min(e.position) - 1 from leat_core.rare_log('{message.erased}', $4) e where e.position > $4))),
     files = $3
 where location = $1`
 
-const erasedSQL = `-- archive.erased
+const deleteErasureRequestsSQL = `-- archive.erased
 delete from leat.archive_erasures where id = any ($1)`
 
 const finishRunSQL = `-- archive.finishRun
@@ -152,49 +152,49 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
 	var before progress
-	err = f.pool.QueryRow(ctx, beginRunSQL, dir.String()).Scan(&before.archivedTo, &before.erasedTo, &before.unfinished, &before.damaged)
+	err = f.pool.QueryRow(ctx, beginRunSQL, dir.String()).Scan(&before.archivedTo, &before.erasedTo, &before.runUnfinished, &before.damagedFiles)
 	if errors.Is(err, pgx.ErrNoRows) { // a broker with a different --archive setting has started meanwhile
 		return nil
 	} else if err != nil {
 		return eventstore.FromPg(err)
 	}
-	requests, err := f.requests(ctx)
+	requests, err := f.loadErasureRequests(ctx)
 	if err != nil {
 		return err
 	}
-	found, err := f.resume(ctx, dir, before, len(requests) > 0)
+	found, err := f.reconcileManifest(ctx, dir, before, len(requests) > 0)
 	if err == nil {
-		_, err = f.repair(ctx, dir, append(before.damaged, found.Incomplete...))
+		_, err = f.repair(ctx, dir, append(before.damagedFiles, found.Incomplete...))
 	}
 	if err != nil {
 		return err
 	}
 	m := &f.manifest
 	advance := func(to, _ eventstore.Position) {
-		_, _ = f.pool.Exec(ctx, advanceSQL, dir.String(), to, len(m.Files), m.Erased) // lets retention proceed during a long run
+		_, _ = f.pool.Exec(ctx, advanceArchivedToSQL, dir.String(), to, len(m.Files), m.Erased) // lets retention proceed during a long run
 	}
-	done, err := f.apply(ctx, dir, requests, advance)
+	done, err := f.eraseAndArchive(ctx, dir, requests, advance)
 	for repaired := true; repaired && len(layout.Blamed(err)) > 0; {
-		failure := f.reload(dir)
+		failure := f.reloadManifest(dir)
 		if failure == nil {
 			repaired, failure = f.repair(ctx, dir, layout.Blamed(err))
 		}
 		if failure == nil && len(requests) > 0 { // their plans and their damage date from before the repair
-			requests, failure = f.requests(ctx)
+			requests, failure = f.loadErasureRequests(ctx)
 		}
 		if failure != nil {
 			return errors.Join(err, failure)
 		} else if repaired {
-			done, err = f.apply(ctx, dir, requests, advance)
+			done, err = f.eraseAndArchive(ctx, dir, requests, advance)
 		}
 	}
 	if err != nil { // an erasure that fails does not stop archiving, or the other erasures
-		if f.reload(dir) != nil || writer.CatchUp(ctx, m, f.source, dir, advance) != nil {
+		if f.reloadManifest(dir) != nil || writer.CatchUp(ctx, m, f.source, dir, advance) != nil {
 			return err
 		}
 	}
 	if len(done) > 0 && found.Spared == nil {
-		if _, failure := f.pool.Exec(ctx, erasedSQL, done); failure != nil {
+		if _, failure := f.pool.Exec(ctx, deleteErasureRequestsSQL, done); failure != nil {
 			return errors.Join(err, eventstore.FromPg(failure))
 		}
 	}
@@ -206,9 +206,9 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	return eventstore.FromPg(err)
 }
 
-// apply carries out the erasures, and archives new events. It returns the completed erasure requests even if it also
+// eraseAndArchive carries out the erasures, and archives new events. It returns the completed erasure requests even if it also
 // returns an error.
-func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*erase.Request, advance func(to, end eventstore.Position)) (done []int64, err error) {
+func (f *Follower) eraseAndArchive(ctx context.Context, dir storage.Store, requests []*erase.Request, advance func(to, end eventstore.Position)) (done []int64, err error) {
 	if done, err = erase.ApplyRequests(ctx, &f.manifest, f.source, dir, requests); err != nil {
 		return done, err
 	}
@@ -218,8 +218,8 @@ func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*era
 	return done, nil
 }
 
-// reload drops the changes of the manifest that a failed step has not saved.
-func (f *Follower) reload(dir storage.Store) error {
+// reloadManifest drops the changes of the manifest that a failed step has not saved.
+func (f *Follower) reloadManifest(dir storage.Store) error {
 	m, err := layout.ReadManifest(dir)
 	if err != nil {
 		return err
@@ -241,12 +241,12 @@ func (f *Follower) repair(ctx context.Context, dir storage.Store, suspects []str
 	if err != nil {
 		return false, err
 	}
-	return f.manifest.Digest() != before, f.noteDamage(ctx, suspects, layout.Blamed(lost.Err()))
+	return f.manifest.Digest() != before, f.recordDamagedFiles(ctx, suspects, layout.Blamed(lost.Err()))
 }
 
-// resume reloads the changed parts of the manifest, and records in the log any files that it may not know about. It
+// reconcileManifest reloads the changed parts of the manifest, and records in the log any files that it may not know about. It
 // lists the archive only if a run may have left stray files, or before an erasure, which must not miss any.
-func (f *Follower) resume(ctx context.Context, dir storage.Store, before progress, erasing bool) (found writer.Swept, err error) {
+func (f *Follower) reconcileManifest(ctx context.Context, dir storage.Store, before progress, erasing bool) (found writer.Swept, err error) {
 	if f.manifest, err = f.manifest.Refresh(dir); err != nil {
 		return found, err
 	}
@@ -254,10 +254,10 @@ func (f *Follower) resume(ctx context.Context, dir storage.Store, before progres
 	if err := m.CheckEnd(before.archivedTo); err != nil {
 		return found, err
 	}
-	if err := f.guard.claim(ctx, dir, m); err != nil {
+	if err := f.guard.claimOwnership(ctx, dir, m); err != nil {
 		return found, err
 	}
-	if m.Folds = true; !f.lastRunSucceeded || before.unfinished || erasing {
+	if m.Folds = true; !f.lastRunSucceeded || before.runUnfinished || erasing {
 		found, err = writer.Sweep(ctx, m, f.source, dir)
 	} else {
 		err = m.Fence(dir, false)
@@ -272,20 +272,20 @@ func (f *Follower) resume(ctx context.Context, dir storage.Store, before progres
 	return found, err
 }
 
-const requestsSQL = `-- archive.requests
+const erasureRequestsSQL = `-- archive.requests
 select x.id, x.selection, x.last_position, x.actor, x.reason, x.due_at <= clock_timestamp(), x.due_at, x.selected, x.residues
 from leat.archive_erasures x
 order by x.id`
 
-const saveRequestSQL = `-- archive.saveRequest
+const saveErasureRequestSQL = `-- archive.saveRequest
 update leat.archive_erasures set selected = array(select distinct unnest(selected || $2::bigint[])), residues = $3 where id = $1`
 
-func (f *Follower) requests(ctx context.Context) ([]*erase.Request, error) {
-	rows, _ := f.pool.Query(ctx, requestsSQL)
+func (f *Follower) loadErasureRequests(ctx context.Context) ([]*erase.Request, error) {
+	rows, _ := f.pool.Query(ctx, erasureRequestsSQL)
 	requests, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[erase.Request])
 	for _, r := range requests {
 		r.Save = func(ctx context.Context, selected []eventstore.MessageID) error {
-			_, err := f.pool.Exec(ctx, saveRequestSQL, r.ID, selected, r.Residues)
+			_, err := f.pool.Exec(ctx, saveErasureRequestSQL, r.ID, selected, r.Residues)
 			return eventstore.FromPg(err)
 		}
 	}

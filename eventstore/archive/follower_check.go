@@ -17,14 +17,14 @@ import (
 )
 
 // The background scrub reads each file once per this many archive intervals, 30 days by default, but no faster than
-// scrubRate.
+// scrubBytesPerSecond.
 const (
-	scrubIntervals = 720
-	scrubRate      = 1 << 20 // bytes per second
+	intervalsPerScrubPass = 720
+	scrubBytesPerSecond   = 1 << 20 // bytes per second
 )
 
-// checker holds the state of the integrity checks. They only read the archive, so they need not wait for a run.
-type checker struct {
+// integrityChecker holds the state of the integrity checks. They only read the archive, so they need not wait for a run.
+type integrityChecker struct {
 	sync.Mutex
 	manifest layout.Manifest
 	guard    ownerGuard
@@ -42,95 +42,97 @@ select a.archived_to,
 from leat.archiver a
 where a.location = $1 and not a.needs_takeover`
 
-// checks describes the integrity checks that are due.
-type checks struct {
-	archivedTo       eventstore.Position
-	begin, droppedAt eventstore.Position // where the complete part of the log begins, and the position of the log.dropped event
-	wantedTo         eventstore.Position // retention waits for the files up to here to be checked; 0: it is not waiting
-	scrub            bool
-	scrubbedFrom     eventstore.Position
-	damaged          []string
-	wantedKept       ranges // positions of events that compaction has kept, and that retention now waits to drop
+// dueChecks describes the integrity checks that are due.
+type dueChecks struct {
+	archivedTo                eventstore.Position
+	logBegin, logDroppedEvent eventstore.Position // where the complete part of the log begins, and the position of the log.dropped event
+	checkRequestedTo          eventstore.Position // retention waits for the files up to here to be checked; 0: it is not waiting
+	scrubDue                  bool
+	scrubbedFrom              eventstore.Position
+	damagedFiles              []string
+	requestedKeptRanges       ranges // positions of events that compaction has kept, and that retention now waits to drop
 }
 
 type ranges = pgtype.Multirange[pgtype.Range[int64]]
 
 // anyDamaged reports whether the manifest or one of the files is already known to be damaged.
-func (c *checks) anyDamaged(files []layout.File) bool {
-	return slices.ContainsFunc(c.damaged, layout.IsPart) || slices.ContainsFunc(files, func(file layout.File) bool { return slices.Contains(c.damaged, file.Name) })
+func (c *dueChecks) anyDamaged(files []layout.File) bool {
+	return slices.ContainsFunc(c.damagedFiles, layout.IsPart) || slices.ContainsFunc(files, func(file layout.File) bool { return slices.Contains(c.damagedFiles, file.Name) })
 }
 
 // Check verifies the archive files whose events retention is about to drop from the log, and reports whether retention
 // should try again. If retention is not waiting, it occasionally verifies one of the other files. Any damage found is
 // repaired by the next Run. Check may be called during a Run.
-func (f *Follower) Check(ctx context.Context) (released bool, err error) { return f.check(ctx, true) }
+func (f *Follower) Check(ctx context.Context) (released bool, err error) {
+	return f.runDueChecks(ctx, true)
+}
 
-func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err error) {
+func (f *Follower) runDueChecks(ctx context.Context, scrub bool) (released bool, err error) {
 	f.checker.Lock()
 	defer f.checker.Unlock()
 	dir := f.dir.With(ctx)
-	var c checks
-	err = f.pool.QueryRow(ctx, checksDueSQL, dir.String(), scrubIntervals).
-		Scan(&c.archivedTo, &c.begin, &c.droppedAt, &c.wantedTo, &c.scrub, &c.scrubbedFrom, &c.damaged, &c.wantedKept)
+	var c dueChecks
+	err = f.pool.QueryRow(ctx, checksDueSQL, dir.String(), intervalsPerScrubPass).
+		Scan(&c.archivedTo, &c.logBegin, &c.logDroppedEvent, &c.checkRequestedTo, &c.scrubDue, &c.scrubbedFrom, &c.damagedFiles, &c.requestedKeptRanges)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return false, nil
-	} else if c.scrub = c.scrub && scrub; err != nil || c.wantedTo == 0 && len(c.wantedKept) == 0 && !c.scrub {
+	} else if c.scrubDue = c.scrubDue && scrub; err != nil || c.checkRequestedTo == 0 && len(c.requestedKeptRanges) == 0 && !c.scrubDue {
 		return false, eventstore.FromPg(err)
 	}
 	m := &f.checker.manifest
 	if *m, err = m.Refresh(dir); err == nil {
 		err = m.CheckEnd(c.archivedTo)
 	}
-	if err == nil && (c.wantedTo > 0 || len(c.wantedKept) > 0) { // a file that another database has rewritten matches its digest too
-		err = f.checker.guard.compare(ctx, dir, m, false)
+	if err == nil && (c.checkRequestedTo > 0 || len(c.requestedKeptRanges) > 0) { // a file that another database has rewritten matches its digest too
+		err = f.checker.guard.checkLogCoversArchive(ctx, dir, m, false)
 	}
-	if err == nil && c.wantedTo > 0 {
-		released, err = f.checkExpired(ctx, dir, &c)
+	if err == nil && c.checkRequestedTo > 0 {
+		released, err = f.checkExpiredEventFiles(ctx, dir, &c)
 	}
-	if err == nil && len(c.wantedKept) > 0 && !released {
-		released, err = f.checkKept(ctx, dir, &c)
+	if err == nil && len(c.requestedKeptRanges) > 0 && !released {
+		released, err = f.checkKeptEventFiles(ctx, dir, &c)
 	}
-	if err == nil && c.scrub && !released {
+	if err == nil && c.scrubDue && !released {
 		err = f.scrub(ctx, dir, &c)
 	}
 	if err != nil {
-		_, _ = f.pool.Exec(ctx, failedSQL, dir.String(), err.Error()) // the caller reports the error in any case
+		_, _ = f.pool.Exec(ctx, recordFailureSQL, dir.String(), err.Error()) // the caller reports the error in any case
 		return false, fmt.Errorf("check the archive %s: %w", dir, err)
 	}
 	return released, nil
 }
 
-// checkedSQL records how far the archive has been checked, provided that the digest $4 proves that the files belong to
+// recordCheckedToSQL records how far the archive has been checked, provided that the digest $4 proves that the files belong to
 // this log.
-const checkedSQL = `-- archive.checked
+const recordCheckedToSQL = `-- archive.checked
 update leat.archiver set checked_to = $2, checked_at = clock_timestamp(), wanted_to = nullif(wanted_to, $2)
 where location = $1 and leat_core.digest_at($3) = $4`
 
-// checkExpired reads the files from the beginning of the log to the position that retention wants to drop.
-func (f *Follower) checkExpired(ctx context.Context, dir storage.Store, c *checks) (intact bool, err error) {
+// checkExpiredEventFiles reads the files from the beginning of the log to the position that retention wants to drop.
+func (f *Follower) checkExpiredEventFiles(ctx context.Context, dir storage.Store, c *dueChecks) (intact bool, err error) {
 	files := slices.DeleteFunc(slices.Clone(f.checker.manifest.Files), func(file layout.File) bool {
-		return file.From > c.wantedTo || file.To < c.begin && (!file.Kept() || file.Seal != c.droppedAt)
+		return file.From > c.checkRequestedTo || file.To < c.logBegin && (!file.Kept() || file.Seal != c.logDroppedEvent)
 	})
-	if len(files) == 0 || c.wantedTo < c.begin || c.anyDamaged(files) {
+	if len(files) == 0 || c.checkRequestedTo < c.logBegin || c.anyDamaged(files) {
 		return false, nil
 	}
-	if intact, err = f.inspect(ctx, dir, files); err != nil || !intact {
+	if intact, err = f.verifyFiles(ctx, dir, files); err != nil || !intact {
 		return false, err
 	}
 	last := &files[len(files)-1]
-	done, err := f.pool.Exec(ctx, checkedSQL, dir.String(), c.wantedTo, last.To, last.Digest.String())
+	done, err := f.pool.Exec(ctx, recordCheckedToSQL, dir.String(), c.checkRequestedTo, last.To, last.Digest.String())
 	if err == nil && done.RowsAffected() == 0 {
 		return false, fmt.Errorf("the log has no seal for the end of %s: the archive belongs to another log", last.Name)
 	}
 	return err == nil, eventstore.FromPg(err)
 }
 
-// keptCheckBytes limits what one call of checkKept reads, because archiving waits for it.
-const keptCheckBytes = 256 << 20
+// maxKeptCheckBytes limits what one call of checkKeptEventFiles reads, because archiving waits for it.
+const maxKeptCheckBytes = 256 << 20
 
-// checkedKeptSQL records that the wanted positions $2 are checked up to $3, or all of them for null. So are the other
+// recordKeptCheckedSQL records that the wanted positions $2 are checked up to $3, or all of them for null. So are the other
 // positions of their files, which begin at $4 and end at $5.
-const checkedKeptSQL = `-- archive.checkedKept
+const recordKeptCheckedSQL = `-- archive.checkedKept
 update leat.archiver a
 set wanted_kept = a.wanted_kept - c.positions, checked_kept = a.checked_kept + c.positions
 from (
@@ -139,15 +141,15 @@ from (
 ) c
 where a.location = $1 and a.wanted_kept = $2`
 
-// checkKept reads the next files with events that compaction has kept, and that retention now wants to drop.
-func (f *Follower) checkKept(ctx context.Context, dir storage.Store, c *checks) (intact bool, err error) {
+// checkKeptEventFiles reads the next files with events that compaction has kept, and that retention now wants to drop.
+func (f *Follower) checkKeptEventFiles(ctx context.Context, dir storage.Store, c *dueChecks) (intact bool, err error) {
 	var (
 		files       []layout.File
 		lows, highs []int64
 		size        int64
 		upTo        *int64
 	)
-	wanted := c.wantedKept
+	wanted := c.requestedKeptRanges
 	for _, file := range f.checker.manifest.Files {
 		low, high := int64(file.From), int64(file.To)
 		for len(wanted) > 0 && wanted[0].Upper <= low {
@@ -157,7 +159,7 @@ func (f *Follower) checkKept(ctx context.Context, dir storage.Store, c *checks) 
 			continue
 		}
 		files, lows, highs = append(files, file), append(lows, low), append(highs, high)
-		if size += file.Size; size >= keptCheckBytes {
+		if size += file.Size; size >= maxKeptCheckBytes {
 			upTo = &high
 			break
 		}
@@ -165,18 +167,18 @@ func (f *Follower) checkKept(ctx context.Context, dir storage.Store, c *checks) 
 	if c.anyDamaged(files) {
 		return false, nil
 	}
-	if intact, err = f.inspect(ctx, dir, files); err != nil || !intact {
+	if intact, err = f.verifyFiles(ctx, dir, files); err != nil || !intact {
 		return false, err
 	}
-	_, err = f.pool.Exec(ctx, checkedKeptSQL, dir.String(), c.wantedKept, upTo, lows, highs)
+	_, err = f.pool.Exec(ctx, recordKeptCheckedSQL, dir.String(), c.requestedKeptRanges, upTo, lows, highs)
 	return err == nil, eventstore.FromPg(err)
 }
 
-const scrubbedSQL = `-- archive.scrubbed
+const recordScrubProgressSQL = `-- archive.scrubbed
 update leat.archiver set scrubbed_from = $3, scrubbed_at = clock_timestamp() + $4::interval where location = $1 and scrubbed_from = $2`
 
 // scrub reads the next file of the background check. It goes backwards, so a pass ends however fast the archive grows.
-func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *checks) error {
+func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *dueChecks) error {
 	files := f.checker.manifest.Files
 	i := slices.IndexFunc(files, func(file layout.File) bool { return file.From >= c.scrubbedFrom })
 	if i <= 0 {
@@ -186,16 +188,16 @@ func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *checks) erro
 		return nil
 	}
 	file := files[i-1]
-	if _, err := f.inspect(ctx, dir, []layout.File{file}); err != nil {
+	if _, err := f.verifyFiles(ctx, dir, []layout.File{file}); err != nil {
 		return err
 	}
-	_, err := f.pool.Exec(ctx, scrubbedSQL, dir.String(), c.scrubbedFrom, file.From, time.Duration(file.Size)*(time.Second/scrubRate))
+	_, err := f.pool.Exec(ctx, recordScrubProgressSQL, dir.String(), c.scrubbedFrom, file.From, time.Duration(file.Size)*(time.Second/scrubBytesPerSecond))
 	return eventstore.FromPg(err)
 }
 
-// damagedSQL updates the list of damaged files. Newly found damage triggers an archiver run, and invalidates the last
+// recordDamagedFilesSQL updates the list of damaged files. Newly found damage triggers an archiver run, and invalidates the last
 // integrity check.
-const damagedSQL = `-- archive.damaged
+const recordDamagedFilesSQL = `-- archive.damaged
 update leat.archiver
 set damaged = array(select unnest(damaged) except select unnest($2::text[]) union select unnest($3::text[]) order by 1),
     unfinished = unfinished or not damaged @> $3,
@@ -203,14 +205,14 @@ set damaged = array(select unnest(damaged) except select unnest($2::text[]) unio
     checked_kept = case when damaged @> $3 then checked_kept else '{}' end
 where location = $1`
 
-// noteDamage records which of some files are damaged.
-func (f *Follower) noteDamage(ctx context.Context, inspected, damaged []string) error {
-	_, err := f.pool.Exec(ctx, damagedSQL, f.dir.String(), inspected, append([]string{}, damaged...))
+// recordDamagedFiles records which of some files are damaged.
+func (f *Follower) recordDamagedFiles(ctx context.Context, inspected, damaged []string) error {
+	_, err := f.pool.Exec(ctx, recordDamagedFilesSQL, f.dir.String(), inspected, append([]string{}, damaged...))
 	return eventstore.FromPg(err)
 }
 
-// inspect reads some files and the parts of the manifest that list them, and records their damage.
-func (f *Follower) inspect(ctx context.Context, dir storage.Store, files []layout.File) (intact bool, err error) {
+// verifyFiles reads some files and the parts of the manifest that list them, and records their damage.
+func (f *Follower) verifyFiles(ctx context.Context, dir storage.Store, files []layout.File) (intact bool, err error) {
 	var names, damaged []string
 	m, checks := &f.checker.manifest, map[string]func(context.Context, storage.Store) (damage, err error){}
 	for i := range files {
@@ -241,5 +243,5 @@ func (f *Follower) inspect(ctx context.Context, dir storage.Store, files []layou
 				!slices.ContainsFunc(m.Parts, func(p layout.Part) bool { return p.Name == name })
 		})
 	}
-	return intact, f.noteDamage(ctx, names, damaged)
+	return intact, f.recordDamagedFiles(ctx, names, damaged)
 }

@@ -32,30 +32,30 @@ type identifiedSource interface {
 	Database(ctx context.Context) (Database, error)
 }
 
-var errForeign = errors.New("belongs to another database")
+var errForeignArchive = errors.New("belongs to another database")
 
 // foreignArchiveError returns the refusal to write to an archive, with the operator's options.
 func foreignArchiveError(dir storage.Store, why, takeover string) error {
 	return fmt.Errorf("%s %w: %s. Archive to a new location, or %s. To erase in this log what the archive records as erased, "+
-		"run leat erase --archive %[1]s, first with --dry-run", dir, errForeign, why, takeover)
+		"run leat erase --archive %[1]s, first with --dry-run", dir, errForeignArchive, why, takeover)
 }
 
 // ownerGuard decides whether a database may write to an archive. The manifest has to name the database as its owner. A
 // block-level clone has the ID of its original, so the log also has to agree with the files.
 type ownerGuard struct {
-	from        Source
-	db          *Database // nil if the source does not know it
-	allowClosed bool      // admit a closed archive too
-	mustExist   bool      // do not create an archive
-	force       bool      // take the archive over
+	source        Source
+	db            *Database // nil if the source does not know it
+	allowClosed   bool      // admit a closed archive too
+	mustExist     bool      // do not create an archive
+	forceTakeover bool      // take the archive over
 
 	matchedDigest string // digest of the last manifest that agreed with the log
-	closed        bool   // the log cannot continue that manifest
+	archiveClosed bool   // the log cannot continue that manifest
 }
 
-// admit returns the archive's owner from now on, or an error unless that is the guard's database. It writes nothing.
-func (g *ownerGuard) admit(ctx context.Context, dir storage.Store, m *layout.Manifest) (layout.Owner, error) {
-	if source, ok := g.from.(identifiedSource); ok && g.db == nil {
+// checkOwnership returns the archive's owner from now on, or an error unless that is the guard's database. It writes nothing.
+func (g *ownerGuard) checkOwnership(ctx context.Context, dir storage.Store, m *layout.Manifest) (layout.Owner, error) {
+	if source, ok := g.source.(identifiedSource); ok && g.db == nil {
 		db, err := source.Database(ctx)
 		if err != nil {
 			return m.Owner, fmt.Errorf("ask which database this is: %w", err)
@@ -66,10 +66,10 @@ func (g *ownerGuard) admit(ctx context.Context, dir storage.Store, m *layout.Man
 	switch db := g.db; {
 	case db == nil && !g.allowClosed:
 		return next, nil
-	case db == nil, db.ID != "" && db.ID == next.Database && !g.force && !db.TakenOverAt.After(next.Since):
-	case g.force && db.ID == "":
+	case db == nil, db.ID != "" && db.ID == next.Database && !g.forceTakeover && !db.TakenOverAt.After(next.Since):
+	case g.forceTakeover && db.ID == "":
 		return next, errors.New("the broker is too old to own an archive: upgrade it")
-	case g.force, db.TakenOverAt.After(next.Since):
+	case g.forceTakeover, db.TakenOverAt.After(next.Since):
 		next = layout.Owner{Database: db.ID, Since: db.Now.UTC(), TakenAt: m.Last()}
 	case len(m.Files) == 0, next.Database == "" && m.Last() >= db.Forked:
 		next = layout.Owner{Database: db.ID, Since: db.Now.UTC()}
@@ -81,12 +81,12 @@ func (g *ownerGuard) admit(ctx context.Context, dir storage.Store, m *layout.Man
 	if next.Database == "" {
 		next = layout.Owner{}
 	}
-	return next, g.compare(ctx, dir, m, g.db == nil || g.db.ID == "" || next.TakenAt == m.Last())
+	return next, g.checkLogCoversArchive(ctx, dir, m, g.db == nil || g.db.ID == "" || next.TakenAt == m.Last())
 }
 
-// claim is admit for the holder of the archive's lock. It records a new owner in the manifest.
-func (g *ownerGuard) claim(ctx context.Context, dir storage.Store, m *layout.Manifest) error {
-	next, err := g.admit(ctx, dir, m)
+// claimOwnership is admit for the holder of the archive's lock. It records a new owner in the manifest.
+func (g *ownerGuard) claimOwnership(ctx context.Context, dir storage.Store, m *layout.Manifest) error {
+	next, err := g.checkOwnership(ctx, dir, m)
 	if err != nil || next == m.Owner {
 		return err
 	}
@@ -96,24 +96,24 @@ func (g *ownerGuard) claim(ctx context.Context, dir storage.Store, m *layout.Man
 	return m.SaveEnd(dir)
 }
 
-// compare returns an error if the archive has events or erasures that the log lacks. confirmed means that an operator has
+// checkLogCoversArchive returns an error if the archive has events or erasures that the log lacks. confirmed means that an operator has
 // accepted such events, so that an erasure may rewrite their files.
-func (g *ownerGuard) compare(ctx context.Context, dir storage.Store, m *layout.Manifest, confirmed bool) error {
+func (g *ownerGuard) checkLogCoversArchive(ctx context.Context, dir storage.Store, m *layout.Manifest, confirmed bool) error {
 	if len(m.Files) == 0 || g.matchedDigest == m.Digest() {
 		return nil
 	}
-	page, err := g.from.Verify(ctx, m.End())
+	page, err := g.source.Verify(ctx, m.End())
 	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= m.Last()
-	if g.closed = err != nil || len(page.Faults) > 0; err != nil && g.allowClosed { // retention may have overtaken the archive
-		if dropped, _ := writer.LastDropped(ctx, g.from); dropped > m.Last() {
+	if g.archiveClosed = err != nil || len(page.Faults) > 0; err != nil && g.allowClosed { // retention may have overtaken the archive
+		if dropped, _ := writer.LastDropped(ctx, g.source); dropped > m.Last() {
 			err = nil
 		}
 	}
-	w := erase.Locked(m, g.from, dir)
+	w := erase.Locked(m, g.source, dir)
 	defer w.Close()
 	switch {
 	case err != nil:
-	case g.allowClosed && g.closed:
+	case g.allowClosed && g.archiveClosed:
 		err = checkSameLog(ctx, w)
 	case !g.allowClosed && !diverged && slices.ContainsFunc(m.Files, func(f layout.File) bool { return f.Receipt != "" }):
 		err = checkErasures(ctx, w)
@@ -131,7 +131,7 @@ func (g *ownerGuard) compare(ctx context.Context, dir storage.Store, m *layout.M
 // checkErasures returns an error if files have lost messages that are intact in the log, which is then their only copy.
 // Only an erasure with receipts can do that without adding its own events to the archive.
 func checkErasures(ctx context.Context, w *erase.Session) error {
-	log, ok := w.From.(publishedSource)
+	log, ok := w.From.(messageLookup)
 	if !ok {
 		return nil
 	}
@@ -139,7 +139,7 @@ func checkErasures(ctx context.Context, w *erase.Session) error {
 	if _, err := w.ReadIntact(ctx, func(s *Snapshot) error { return erase.Collect(erased, s) }); err != nil { // retention does not trust a damaged file anyway
 		return err
 	}
-	found, err := revivedIn(ctx, erased, log)
+	found, err := findUndoneErasures(ctx, erased, log)
 	if err == nil && found.Intact > 0 {
 		err = foreignArchiveError(w.Dir, fmt.Sprintf("it has erased %d messages there that this log still has", found.Intact), "erase them here too")
 	}
@@ -149,8 +149,8 @@ func checkErasures(ctx context.Context, w *erase.Session) error {
 // TakeOver makes the source's database the owner of one archive of its log, which the former owner loses. If the archive
 // has events that the log lacks, the database can then erase in it, but not append to it.
 func TakeOver(ctx context.Context, from Source, location string) error {
-	g := &ownerGuard{from: from, allowClosed: true, force: true, mustExist: true}
-	return g.edit(ctx, location, func(storage.Store, *layout.Manifest) error { return nil })
+	g := &ownerGuard{source: from, allowClosed: true, forceTakeover: true, mustExist: true}
+	return g.withLockedArchive(ctx, location, func(storage.Store, *layout.Manifest) error { return nil })
 }
 
 const ownerSQL = `-- archive.owner
@@ -169,9 +169,9 @@ const recordOwnershipSQL = `-- archive.recordOwnership
 update leat.archiver set needs_takeover = $2, owned_since = case when $2 then owned_since else greatest(owned_since, $3) end
 where location = $1 and owned_since < $3`
 
-// admit returns an error unless this database may write to the archive, and registers a new location. It writes nothing
+// checkOwnerAndRegister returns an error unless this database may write to the archive, and registers a new location. It writes nothing
 // there, not even a lock.
-func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
+func (f *Follower) checkOwnerAndRegister(ctx context.Context, dir storage.Store) error {
 	var (
 		location                     string
 		archivedTo, restored, copied eventstore.Position
@@ -196,14 +196,14 @@ func (f *Follower) admit(ctx context.Context, dir storage.Store) error {
 			"or start a broker once with --archive off to give up the former one", f.previousLocation)
 	}
 	if err == nil {
-		_, err = f.guard.admit(ctx, dir, &f.manifest)
+		_, err = f.guard.checkOwnership(ctx, dir, &f.manifest)
 	}
-	waits := db.Forked > 0 && errors.Is(err, errForeign)
+	waits := db.Forked > 0 && errors.Is(err, errForeignArchive)
 	if err != nil && !waits {
 		return err
 	}
 	if moving {
-		if _, err := f.pool.Exec(ctx, enrollSQL, dir.String(), f.interval, true); err != nil {
+		if _, err := f.pool.Exec(ctx, registerLocationSQL, dir.String(), f.interval, true); err != nil {
 			return eventstore.FromPg(err)
 		}
 		f.previousLocation = ""
@@ -220,14 +220,14 @@ func (f *Follower) formerArchiveTakenOver(ctx context.Context) bool {
 		m, err = layout.ReadManifest(dir)
 	}
 	if err == nil {
-		_, err = f.guard.admit(ctx, dir, &m)
+		_, err = f.guard.checkOwnership(ctx, dir, &m)
 	}
-	return errors.Is(err, errForeign)
+	return errors.Is(err, errForeignArchive)
 }
 
-// probe checks that the guard admits its database, and that the archive is writable. It reports whether the archive is closed.
-func (g *ownerGuard) probe(ctx context.Context, dir storage.Store, m *layout.Manifest) (closed bool, err error) {
-	if _, err := g.admit(ctx, dir, m); err != nil {
+// checkWritable checks that the guard admits its database, and that the archive is writable. It reports whether the archive is closed.
+func (g *ownerGuard) checkWritable(ctx context.Context, dir storage.Store, m *layout.Manifest) (closed bool, err error) {
+	if _, err := g.checkOwnership(ctx, dir, m); err != nil {
 		return false, err
 	}
 	unlock, err := dir.Lock()
@@ -239,15 +239,15 @@ func (g *ownerGuard) probe(ctx context.Context, dir storage.Store, m *layout.Man
 	if err := cmp.Or(dir.Write(probe, func(*os.File) error { return nil }), dir.Remove(probe)); err != nil {
 		return false, fmt.Errorf("write to the archive: %w", err)
 	}
-	return g.closed, nil
+	return g.archiveClosed, nil
 }
 
-// edit locks an archive for writing, and calls change. from may be nil.
-func edit(ctx context.Context, from Source, location string, change func(dir storage.Store, m *layout.Manifest) error) error {
-	return (&ownerGuard{from: from}).edit(ctx, location, change)
+// withLockedArchive locks an archive for writing, and calls change. from may be nil.
+func withLockedArchive(ctx context.Context, from Source, location string, change func(dir storage.Store, m *layout.Manifest) error) error {
+	return (&ownerGuard{source: from}).withLockedArchive(ctx, location, change)
 }
 
-func (g *ownerGuard) edit(ctx context.Context, location string, change func(dir storage.Store, m *layout.Manifest) error) (err error) {
+func (g *ownerGuard) withLockedArchive(ctx context.Context, location string, change func(dir storage.Store, m *layout.Manifest) error) (err error) {
 	var m layout.Manifest
 	dir, err := storage.At(ctx, location)
 	if err == nil {
@@ -256,7 +256,7 @@ func (g *ownerGuard) edit(ctx context.Context, location string, change func(dir 
 	if err == nil && g.mustExist && len(m.Files) == 0 {
 		err = layout.CheckFilled(dir)
 	} else if err == nil {
-		_, err = g.admit(ctx, dir, &m) // a database that is refused must not even take the lock
+		_, err = g.checkOwnership(ctx, dir, &m) // a database that is refused must not even take the lock
 	}
 	if err != nil {
 		return err
@@ -267,12 +267,12 @@ func (g *ownerGuard) edit(ctx context.Context, location string, change func(dir 
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
 	if m, err = m.Refresh(dir); err == nil {
-		err = g.claim(ctx, dir, &m)
+		err = g.claimOwnership(ctx, dir, &m)
 	}
 	if err != nil {
 		return err
 	}
-	found, err := writer.Sweep(ctx, &m, g.from, dir)
+	found, err := writer.Sweep(ctx, &m, g.source, dir)
 	if err != nil {
 		return err
 	}

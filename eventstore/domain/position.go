@@ -16,7 +16,7 @@ func (p Position) String() string { return strconv.FormatInt(int64(p), 10) }
 // ParsePosition parses the result of String. It refuses negative numbers, signs, spaces and
 // leading zeros. 0 is before the first event.
 func ParsePosition(s string) (Position, error) {
-	n, err := parseNumber(s)
+	n, err := parseCanonicalDecimal(s)
 	if err != nil {
 		return 0, fmt.Errorf("position %q %w", s, err)
 	}
@@ -32,7 +32,7 @@ func (id MessageID) String() string { return strconv.FormatInt(int64(id), 10) }
 
 // ParseMessageID parses the result of String, as strictly as ParsePosition.
 func ParseMessageID(s string) (MessageID, error) {
-	n, err := parseNumber(s)
+	n, err := parseCanonicalDecimal(s)
 	if err == nil && n == 0 {
 		err = errNotPositive
 	}
@@ -57,7 +57,7 @@ func (id LinkID) String() string { return strconv.FormatInt(int64(id), 10) }
 
 // ParseLinkID parses the result of String, as strictly as ParsePosition.
 func ParseLinkID(s string) (LinkID, error) {
-	n, err := parseNumber(s)
+	n, err := parseCanonicalDecimal(s)
 	switch {
 	case err != nil:
 	case n == 0:
@@ -71,9 +71,9 @@ func ParseLinkID(s string) (LinkID, error) {
 	return LinkID(n), nil
 }
 
-// parseNumber parses a decimal number that is not negative. Each number has only one valid
+// parseCanonicalDecimal parses a decimal number that is not negative. Each number has only one valid
 // text.
-func parseNumber(s string) (int64, error) {
+func parseCanonicalDecimal(s string) (int64, error) {
 	if s == "" || s[0] < '0' || s[0] > '9' || (s[0] == '0' && len(s) > 1) {
 		return 0, errNotNumber
 	}

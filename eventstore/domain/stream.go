@@ -20,7 +20,7 @@ func (o Offset) String() string { return strconv.FormatInt(int64(o), 10) }
 
 // ParseOffset parses a decimal offset. It rejects signs, spaces and leading zeros.
 func ParseOffset(s string) (Offset, error) {
-	n, err := parseNumber(s)
+	n, err := parseCanonicalDecimal(s)
 	if err != nil {
 		return 0, fmt.Errorf("parse offset %q: %w", s, err)
 	}
@@ -62,7 +62,7 @@ func (l Lease) String() string { return strconv.Itoa(l.Partition) + ":" + l.Gene
 // ParseLease parses "<partition>:<generation>". It rejects signs, spaces and leading zeros.
 func ParseLease(s string) (l Lease, err error) {
 	partition, generation, _ := strings.Cut(s, ":")
-	n, err := parseNumber(partition)
+	n, err := parseCanonicalDecimal(partition)
 	if err == nil {
 		l.Generation, err = ParsePosition(generation)
 	}

@@ -9,39 +9,39 @@ import (
 // claim continues after it. A claim for several consumers writes that key into each consumer's event, so an event can
 // hold the key of a message that it does not list. An erasure therefore removes the key from all events of a claim.
 
-// claim identifies the message.delivered events written by one dequeue operation. They share their channel and time.
-type claim struct {
+// dequeueID identifies the message.delivered events written by one dequeue operation. They share their channel and time.
+type dequeueID struct {
 	channel string
 	micros  int64
 }
 
-func claimOf(e *wire.Event) claim { return claim{e.Channel, e.At.UnixMicro()} }
+func dequeueIDOf(e *wire.Event) dequeueID { return dequeueID{e.Channel, e.At.UnixMicro()} }
 
-// recentClaims is the minimum number of claims that a Subject remembers, in case a later event of the same claim
+// maxRecentDequeues is the minimum number of claims that a Subject remembers, in case a later event of the same claim
 // delivers an erased message.
-const recentClaims = 10_000
+const maxRecentDequeues = 10_000
 
-type claims struct {
-	erased        map[claim]bool     // dequeue operations that delivered an erased message
-	recent, older map[claim][]*event // two-generation cache of delivery events not yet tied to an erased message
+type dequeueTracker struct {
+	erased        map[dequeueID]bool     // dequeue operations that delivered an erased message
+	recent, older map[dequeueID][]*event // two-generation cache of delivery events not yet tied to an erased message
 }
 
-func keyedDelivery(e *wire.Event) bool {
+func isKeyedDelivery(e *wire.Event) bool {
 	return e.Kind == string(eventstore.MessageDelivered) && e.RoutingKey != nil && *e.RoutingKey != ""
 }
 
-// losesKey reports whether the erasure removes the routing key of a delivery.
-func (s *Subject) losesKey(e *wire.Event) bool {
-	return keyedDelivery(e) && (s.claims.erased[claimOf(e)] || s.isNamedBy(e) || s.selection.SelectsKey(Key{e.Channel, *e.RoutingKey}))
+// erasesDeliveryKey reports whether the erasure removes the routing key of a delivery.
+func (s *Subject) erasesDeliveryKey(e *wire.Event) bool {
+	return isKeyedDelivery(e) && (s.dequeues.erased[dequeueIDOf(e)] || s.isReferencedBy(e) || s.selection.SelectsKey(Key{e.Channel, *e.RoutingKey}))
 }
 
-func (s *Subject) learnDelivery(e *wire.Event, sealed bool) {
-	if !keyedDelivery(e) {
+func (s *Subject) trackDelivery(e *wire.Event, sealed bool) {
+	if !isKeyedDelivery(e) {
 		return
 	}
-	c, id := &s.claims, claimOf(e)
+	c, id := &s.dequeues, dequeueIDOf(e)
 	c.recent[id] = append(c.recent[id], &event{position: e.Position, kind: eventstore.MessageDelivered, channel: e.Channel, sealed: sealed})
-	if s.losesKey(e) {
+	if s.erasesDeliveryKey(e) {
 		for _, kept := range append(c.older[id], c.recent[id]...) {
 			s.events[kept.position] = kept
 		}
@@ -49,7 +49,7 @@ func (s *Subject) learnDelivery(e *wire.Event, sealed bool) {
 		delete(c.older, id)
 		delete(c.recent, id)
 	}
-	if len(c.recent) >= recentClaims {
-		c.older, c.recent = c.recent, map[claim][]*event{}
+	if len(c.recent) >= maxRecentDequeues {
+		c.older, c.recent = c.recent, map[dequeueID][]*event{}
 	}
 }

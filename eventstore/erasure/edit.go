@@ -56,9 +56,9 @@ func (d *Edit) Apply(e *wire.Event) error {
 			return nil
 		}
 		if d.Op == OpKeys {
-			d.emptyKeys(e, data)
+			d.clearRoutingKeys(e, data)
 		} else {
-			d.change(data)
+			d.applyToData(data)
 		}
 		if e.Data = nil; len(data) > 0 {
 			e.Data = appendJSONB(nil, data)
@@ -69,7 +69,7 @@ func (d *Edit) Apply(e *wire.Event) error {
 	return nil
 }
 
-func (d *Edit) emptyKeys(e *wire.Event, data map[string]any) {
+func (d *Edit) clearRoutingKeys(e *wire.Event, data map[string]any) {
 	keys := KeysOf(e)
 	listed := make([]any, len(keys))
 	for i := range keys {
@@ -84,7 +84,7 @@ func (d *Edit) emptyKeys(e *wire.Event, data map[string]any) {
 	}
 }
 
-func (d *Edit) change(data any) {
+func (d *Edit) applyToData(data any) {
 	if len(d.Path) == 0 {
 		return
 	}
@@ -103,7 +103,7 @@ func (d *Edit) change(data any) {
 		}
 	case d.Op == OpMembers:
 		if members, _ := target.(map[string]any); len(members) == d.Size {
-			for i, name := range namesOf(members) {
+			for i, name := range sortedJSONBKeys(members) {
 				if slices.Contains(d.Indexes, i) {
 					delete(members, name)
 				}
@@ -189,8 +189,8 @@ func asList(value any) []any {
 	return items
 }
 
-// namesOf returns the names of an object's members in the order of jsonb.
-func namesOf(value any) []string {
+// sortedJSONBKeys returns the names of an object's members in the order of jsonb.
+func sortedJSONBKeys(value any) []string {
 	object, _ := value.(map[string]any)
 	return slices.SortedFunc(maps.Keys(object), func(a, b string) int { return cmp.Or(len(a)-len(b), cmp.Compare(a, b)) })
 }
@@ -201,7 +201,7 @@ func appendJSONB(b []byte, value any) []byte {
 	switch v := value.(type) {
 	case map[string]any:
 		b = append(b, '{')
-		for i, name := range namesOf(v) {
+		for i, name := range sortedJSONBKeys(v) {
 			if i > 0 {
 				b = append(b, ", "...)
 			}

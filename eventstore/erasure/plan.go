@@ -35,32 +35,32 @@ const erasedText = "erased"
 
 // The field names used in Plan.Sealed.
 const (
-	fieldKeys      = "routing keys"
-	fieldDedup     = "dedup ids"
-	fieldTypes     = "content types"
-	fieldReasons   = "failure reasons"
-	fieldDeaths    = "dead-letter headers"
-	fieldProducers = "producer ids"
-	fieldSchedules = "schedule payloads"
+	fieldRoutingKeys       = "routing keys"
+	fieldDedup             = "dedup ids"
+	fieldContentTypes      = "content types"
+	fieldReasons           = "failure reasons"
+	fieldDeadLetterHeaders = "dead-letter headers"
+	fieldProducers         = "producer ids"
+	fieldSchedules         = "schedule payloads"
 )
 
 type planner struct {
 	*Subject
-	pseudonyms map[string]string
-	keys       map[Key]bool // routing keys of the erased messages
-	sealedKeys map[Key]bool
-	places     map[Place]*Message
-	files      map[string]bool
-	edits      []Edit
-	editIndex  map[string]int // index of each distinct edit, ignoring which events it applies to
-	renames    map[Rename]bool
-	sealed     map[string]bool
+	pseudonyms           map[string]string
+	keys                 map[Key]bool // routing keys of the erased messages
+	sealedKeys           map[Key]bool
+	messageByOffset      map[Place]*Message
+	configDigestsToErase map[string]bool
+	edits                []Edit
+	editIndex            map[string]int // index of each distinct edit, ignoring which events it applies to
+	renames              map[Rename]bool
+	sealedFields         map[string]bool
 }
 
 // Names returns the identifiers for which Plan needs pseudonyms, because the broker must still recognize them: producer
 // IDs, and the digests of configuration files.
 func (s *Subject) Names() []string {
-	names := slices.Collect(maps.Keys(s.schedules.files(s)))
+	names := slices.Collect(maps.Keys(s.schedules.configDigestsToErase(s)))
 	for k := range s.producers {
 		names = append(names, k.Name)
 	}
@@ -71,16 +71,16 @@ func (s *Subject) Names() []string {
 // constant.
 func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	p := &planner{
-		Subject: s, pseudonyms: pseudonyms, keys: s.Keys(), sealedKeys: s.SealedKeys(), places: map[Place]*Message{},
-		files: s.schedules.files(s), editIndex: map[string]int{}, renames: map[Rename]bool{}, sealed: map[string]bool{},
+		Subject: s, pseudonyms: pseudonyms, keys: s.Keys(), sealedKeys: s.SealedKeys(), messageByOffset: map[Place]*Message{},
+		configDigestsToErase: s.schedules.configDigestsToErase(s), editIndex: map[string]int{}, renames: map[Rename]bool{}, sealedFields: map[string]bool{},
 	}
 	for _, m := range s.Messages() {
 		if m.Offset >= 0 {
-			p.places[m.Place] = m
+			p.messageByOffset[m.Place] = m
 		}
 	}
 	for _, place := range s.droppedPlaces {
-		p.places[place] = &Message{Place: place}
+		p.messageByOffset[place] = &Message{Place: place}
 	}
 	for _, e := range s.events {
 		p.exemptSealedProducers(e)
@@ -88,7 +88,7 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	for _, position := range slices.Sorted(maps.Keys(s.events)) {
 		p.plan(s.events[position])
 	}
-	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.sealed)), Live: s.schedules.stillLive()}
+	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.sealedFields)), Live: s.schedules.stillLive()}
 }
 
 // plan adds the edits that the erasure needs in one event. Failure and circuit breaker events are handled generically,
@@ -102,43 +102,43 @@ func (p *planner) plan(e *event) {
 	case eventstore.MessageCopied:
 		p.planCopied(e)
 	case eventstore.MessageDelivered:
-		p.edit(e, fieldKeys, Edit{Op: OpRoutingKey})
+		p.addEditsUnlessSealed(e, fieldRoutingKeys, Edit{Op: OpRoutingKey})
 	case eventstore.StreamIndexed:
-		p.indexed(e)
+		p.planStreamIndexed(e)
 	case eventstore.PointAltered:
-		if p.places[Place{e.channel, asNumber(valueAtPath(e.data, "failures", "offset"))}] != nil {
-			p.blank(e)
+		if p.messageByOffset[Place{e.channel, asNumber(valueAtPath(e.data, "failures", "offset"))}] != nil {
+			p.planFreeTextErasure(e)
 		}
 		p.planPaused(e, e.channel, "paused")
 	case eventstore.MirrorSkipped:
 		offset := asNumber(valueAtPath(e.data, "offset"))
-		if p.places[Place{e.channel, offset}] != nil || (e.channel == "" && p.events[eventstore.Position(offset)] != nil) {
-			p.blank(e)
+		if p.messageByOffset[Place{e.channel, offset}] != nil || (e.channel == "" && p.events[eventstore.Position(offset)] != nil) {
+			p.planFreeTextErasure(e)
 		}
 	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped:
 		if p.events[eventstore.Position(asNumber(valueAtPath(e.data, "position")))] != nil {
-			p.blank(e)
+			p.planFreeTextErasure(e)
 		}
 	case eventstore.LogDropped:
 		for i, point := range asList(valueAtPath(e.data, "points")) {
-			p.planPaused(e, p.channel(valueAtPath(point, "channel_id")), "points", strconv.Itoa(i), "paused")
+			p.planPaused(e, p.channelName(valueAtPath(point, "channel_id")), "points", strconv.Itoa(i), "paused")
 		}
 	case eventstore.ProducerAdvanced, eventstore.ScheduleDeclared, eventstore.ConfigApplied, eventstore.CatalogSnapshot:
-		p.eachProducer(e, func(channel string, path ...string) { p.producer(e, channel, path) })
-		p.schedule(e)
+		p.eachProducer(e, func(channel string, path ...string) { p.planProducerErasure(e, channel, path) })
+		p.planScheduleErasure(e)
 	default:
 		if isFailure(e.kind) { // the messages of a batch share their reason, which may quote any of them
-			p.blank(e)
+			p.planFreeTextErasure(e)
 		}
 	}
-	p.forgetKeys(e)
+	p.planKeyErasure(e)
 }
 
-// edit adds edits of an event to the plan. It returns false and adds none if they would break a hash chain seal from an
+// addEditsUnlessSealed adds edits of an event to the plan. It returns false and adds none if they would break a hash chain seal from an
 // earlier release.
-func (p *planner) edit(e *event, field string, edits ...Edit) bool {
+func (p *planner) addEditsUnlessSealed(e *event, field string, edits ...Edit) bool {
 	if e.sealed {
-		p.sealed[field] = true
+		p.sealedFields[field] = true
 		return false
 	}
 	for _, d := range edits {
@@ -152,34 +152,34 @@ func (p *planner) edit(e *event, field string, edits ...Edit) bool {
 	return true
 }
 
-func set(value any, path ...string) Edit {
+func newSetEdit(value any, path ...string) Edit {
 	return Edit{Op: OpData, Path: slices.Clone(path), Value: appendJSONB(nil, value)}
 }
 
-func remove(path ...string) Edit { return Edit{Op: OpData, Path: slices.Clone(path)} }
+func newRemoveEdit(path ...string) Edit { return Edit{Op: OpData, Path: slices.Clone(path)} }
 
 func appendPath(path []string, more ...string) []string { return slices.Concat(path, more) }
 
-// blank replaces the texts of an event that may quote a message.
-func (p *planner) blank(e *event) {
+// planFreeTextErasure replaces the texts of an event that may quote a message.
+func (p *planner) planFreeTextErasure(e *event) {
 	for _, name := range kinds.Of(e.kind).Texts {
 		if was := asText(valueAtPath(e.data, name)); was != "" && was != erasedText {
-			p.edit(e, fieldReasons, set(erasedText, name))
+			p.addEditsUnlessSealed(e, fieldReasons, newSetEdit(erasedText, name))
 		}
 	}
 }
 
 func (p *planner) planPublished(e *event) {
 	if e.key != "" {
-		p.edit(e, fieldKeys, Edit{Op: OpRoutingKey, Value: json.RawMessage(`""`)})
+		p.addEditsUnlessSealed(e, fieldRoutingKeys, Edit{Op: OpRoutingKey, Value: json.RawMessage(`""`)})
 		if valueAtPath(e.data, "keyVersion") != nil {
-			p.edit(e, fieldKeys, remove("keyVersion"))
+			p.addEditsUnlessSealed(e, fieldRoutingKeys, newRemoveEdit("keyVersion"))
 		}
 	}
 	if e.hasContentType {
-		p.edit(e, fieldTypes, Edit{Op: OpContentType})
+		p.addEditsUnlessSealed(e, fieldContentTypes, Edit{Op: OpContentType})
 	}
-	if id := asText(valueAtPath(e.data, "dedupId")); id != "" && p.edit(e, fieldDedup, remove("dedupId")) {
+	if id := asText(valueAtPath(e.data, "dedupId")); id != "" && p.addEditsUnlessSealed(e, fieldDedup, newRemoveEdit("dedupId")) {
 		p.renames[Rename{Table: "dedup", Channel: e.channel, Old: id, Message: e.ids[0]}] = true
 	}
 }
@@ -192,9 +192,9 @@ func (p *planner) planCopied(e *event) {
 		}
 	}
 	if keyed != nil {
-		p.edit(e, fieldKeys, Edit{Op: OpKeys, Indexes: keyed})
+		p.addEditsUnlessSealed(e, fieldRoutingKeys, Edit{Op: OpKeys, Indexes: keyed})
 		if valueAtPath(e.data, "keyVersions") != nil {
-			p.edit(e, fieldKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: keyed})
+			p.addEditsUnlessSealed(e, fieldRoutingKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: keyed})
 		}
 	}
 	// All copies in one message.copied event share its headers, so the headers must stay until every copy is erased.
@@ -202,22 +202,22 @@ func (p *planner) planCopied(e *event) {
 		_, erased := p.origins[id]
 		return !erased
 	})
-	if e.overlaid && !left {
-		p.edit(e, fieldDeaths, Edit{Op: OpHeaders})
+	if e.hasHeaderOverlay && !left {
+		p.addEditsUnlessSealed(e, fieldDeadLetterHeaders, Edit{Op: OpHeaders})
 	}
 }
 
-// indexed edits a stream.indexed event: it clears the per-key version of each message whose routing key is erased.
-func (p *planner) indexed(e *event) {
+// planStreamIndexed edits a stream.indexed event: it clears the per-key version of each message whose routing key is erased.
+func (p *planner) planStreamIndexed(e *event) {
 	var unkeyed []int
 	first := asNumber(valueAtPath(e.data, "offset"))
 	for i := range asList(valueAtPath(e.data, "keyVersions")) {
-		if m := p.places[Place{e.channel, first + int64(i)}]; m != nil && m.Key != "" && !m.Sealed {
+		if m := p.messageByOffset[Place{e.channel, first + int64(i)}]; m != nil && m.Key != "" && !m.Sealed {
 			unkeyed = append(unkeyed, i)
 		}
 	}
 	if unkeyed != nil {
-		p.edit(e, fieldKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: unkeyed})
+		p.addEditsUnlessSealed(e, fieldRoutingKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: unkeyed})
 	}
 }
 
@@ -227,10 +227,10 @@ var stoppedReason = regexp.MustCompile(`^offset (\d+) failed[^:]*: `)
 func (p *planner) planPaused(e *event, channel string, path ...string) {
 	was := asText(valueAtPath(e.data, path...))
 	m := stoppedReason.FindStringSubmatch(was)
-	if m == nil || p.places[Place{channel, asNumber(m[1])}] == nil || was == m[0]+erasedText {
+	if m == nil || p.messageByOffset[Place{channel, asNumber(m[1])}] == nil || was == m[0]+erasedText {
 		return
 	}
-	if p.edit(e, fieldReasons, set(m[0]+erasedText, path...)) {
+	if p.addEditsUnlessSealed(e, fieldReasons, newSetEdit(m[0]+erasedText, path...)) {
 		p.renames[Rename{Table: "points", Channel: channel, Old: was, New: m[0] + erasedText}] = true
 	}
 }
@@ -241,7 +241,7 @@ func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	if e.key != "" && e.ids == nil {
 		edits := []Edit{{Op: OpRoutingKey}}
 		if e.kind == eventstore.CircuitOpened && valueAtPath(e.data, "by") == "hand" {
-			edits = append(edits, set(erasedText, "reason"))
+			edits = append(edits, newSetEdit(erasedText, "reason"))
 		}
 		visit(Key{e.channel, e.key}, edits...)
 	}
@@ -250,43 +250,43 @@ func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	}
 	for i, circuit := range asList(valueAtPath(e.data, "circuits")) {
 		path := []string{"circuits", strconv.Itoa(i)}
-		visit(Key{s.channel(valueAtPath(circuit, "channel_id")), asText(valueAtPath(circuit, "routing_key"))},
-			remove(appendPath(path, "routing_key")...), remove(appendPath(path, "reason")...))
+		visit(Key{s.channelName(valueAtPath(circuit, "channel_id")), asText(valueAtPath(circuit, "routing_key"))},
+			newRemoveEdit(appendPath(path, "routing_key")...), newRemoveEdit(appendPath(path, "reason")...))
 	}
-	for _, id := range namesOf(valueAtPath(e.data, "keyVersions")) {
-		for _, name := range namesOf(valueAtPath(e.data, "keyVersions", id)) {
-			visit(Key{s.channel(id), name})
+	for _, id := range sortedJSONBKeys(valueAtPath(e.data, "keyVersions")) {
+		for _, name := range sortedJSONBKeys(valueAtPath(e.data, "keyVersions", id)) {
+			visit(Key{s.channelName(id), name})
 		}
 	}
 }
 
-// mustForgetKey reports whether a routing key must be removed from circuits and stream versions.
-func (p *planner) mustForgetKey(k Key) bool {
+// mustEraseKey reports whether a routing key must be removed from circuits and stream versions.
+func (p *planner) mustEraseKey(k Key) bool {
 	if !p.keys[k] && !p.selection.SelectsKey(k) {
 		return false
 	}
 	if p.sealedKeys[k] {
-		p.sealed[fieldKeys] = true
+		p.sealedFields[fieldRoutingKeys] = true
 	}
-	return !p.heldKeys[k] && !p.sealedKeys[k]
+	return !p.keysStillInUse[k] && !p.sealedKeys[k]
 }
 
-func (p *planner) forgetKeys(e *event) {
+func (p *planner) planKeyErasure(e *event) {
 	p.eachKey(e, func(k Key, edits ...Edit) {
-		if p.mustForgetKey(k) {
-			p.edit(e, fieldKeys, edits...)
+		if p.mustEraseKey(k) {
+			p.addEditsUnlessSealed(e, fieldRoutingKeys, edits...)
 		}
 	})
-	for _, id := range namesOf(valueAtPath(e.data, "keyVersions")) {
-		names := namesOf(valueAtPath(e.data, "keyVersions", id))
+	for _, id := range sortedJSONBKeys(valueAtPath(e.data, "keyVersions")) {
+		names := sortedJSONBKeys(valueAtPath(e.data, "keyVersions", id))
 		d := Edit{Op: OpMembers, Path: []string{"keyVersions", id}, Size: len(names)}
 		for i, name := range names {
-			if p.mustForgetKey(Key{p.channel(id), name}) {
+			if p.mustEraseKey(Key{p.channelName(id), name}) {
 				d.Indexes = append(d.Indexes, i)
 			}
 		}
 		if d.Indexes != nil {
-			p.edit(e, fieldKeys, d)
+			p.addEditsUnlessSealed(e, fieldRoutingKeys, d)
 		}
 	}
 }
@@ -296,8 +296,8 @@ func (s *Subject) eachProducer(e *event, visit func(channel string, path ...stri
 	if e.kind == eventstore.ProducerAdvanced {
 		visit(e.channel)
 	}
-	for i, row := range rowsOf(e, "stream_producers") {
-		visit(s.channel(valueAtPath(row, "channel_id")), "rows", strconv.Itoa(i))
+	for i, row := range catalogSnapshotRows(e, "stream_producers") {
+		visit(s.channelName(valueAtPath(row, "channel_id")), "rows", strconv.Itoa(i))
 	}
 }
 
@@ -306,25 +306,25 @@ func (s *Subject) eachProducer(e *event, visit func(channel string, path ...stri
 func (p *planner) exemptSealedProducers(e *event) {
 	p.eachProducer(e, func(channel string, path ...string) {
 		if k := (Key{channel, asText(valueAtPath(e.data, appendPath(path, "producer")...))}); e.sealed && p.producers[k] {
-			p.sealed[fieldProducers], p.producers[k] = true, false
+			p.sealedFields[fieldProducers], p.producers[k] = true, false
 		}
 	})
 }
 
-func (p *planner) producer(e *event, channel string, path []string) {
+func (p *planner) planProducerErasure(e *event, channel string, path []string) {
 	name, seq := asText(valueAtPath(e.data, appendPath(path, "producer")...)), asText(valueAtPath(e.data, appendPath(path, "seq")...))
-	if alias := p.pseudonym(name); p.producers[Key{channel, name}] && p.edit(e, fieldProducers, set(alias, appendPath(path, "producer")...)) {
+	if alias := p.pseudonym(name); p.producers[Key{channel, name}] && p.addEditsUnlessSealed(e, fieldProducers, newSetEdit(alias, appendPath(path, "producer")...)) {
 		p.renames[Rename{Table: "producers", Channel: channel, Old: name, New: alias}] = true
 	}
-	if name == "" && seq != "" && p.sequences[Key{channel, seq}] && p.edit(e, fieldProducers, set("", appendPath(path, "seq")...)) {
+	if name == "" && seq != "" && p.streamSeqsToErase[Key{channel, seq}] && p.addEditsUnlessSealed(e, fieldProducers, newSetEdit("", appendPath(path, "seq")...)) {
 		p.renames[Rename{Table: "sequences", Channel: channel, Old: seq}] = true
 	}
 }
 
 func (p *planner) pseudonym(name string) string { return cmp.Or(p.pseudonyms[name], pseudonymPrefix) }
 
-// rowsOf returns the rows of a catalog table, if the event holds a page of that table's snapshot.
-func rowsOf(e *event, table string) []any {
+// catalogSnapshotRows returns the rows of a catalog table, if the event holds a page of that table's snapshot.
+func catalogSnapshotRows(e *event, table string) []any {
 	if e.kind != eventstore.CatalogSnapshot || valueAtPath(e.data, "table") != table {
 		return nil
 	}

@@ -23,17 +23,17 @@ func (s *Subject) Residues(upTo eventstore.Position) []Residue {
 		if eventstore.Position(m.ID) > upTo {
 			continue
 		}
-		if m.Key != "" && !s.heldKeys[Key{m.Channel, m.Key}] {
+		if m.Key != "" && !s.keysStillInUse[Key{m.Channel, m.Key}] {
 			all[Residue{Kind: "key", Channel: m.Channel, Name: m.Key}] = true
 		}
 		if m.Offset >= 0 {
 			all[Residue{Kind: "offset", Channel: m.Channel, Number: m.Offset}] = true
 		}
-		if name := s.schedules.runs[eventstore.Position(m.ID)]; name != "" {
+		if name := s.schedules.nameByMessage[eventstore.Position(m.ID)]; name != "" {
 			all[Residue{"schedule", m.Channel, name, int64(m.ID)}] = true
 		}
 	}
-	for kind, names := range map[string]map[Key]bool{"producer": s.producers, "seq": s.sequences} {
+	for kind, names := range map[string]map[Key]bool{"producer": s.producers, "seq": s.streamSeqsToErase} {
 		for k := range names {
 			all[Residue{Kind: kind, Channel: k.Channel, Name: k.Name}] = true
 		}
@@ -51,9 +51,9 @@ func (s *Subject) AddResidue(r Residue) bool {
 	case "producer":
 		s.producers[k] = true
 	case "seq":
-		s.sequences[k] = true
+		s.streamSeqsToErase[k] = true
 	case "schedule":
-		s.schedules.runs[eventstore.Position(r.Number)] = r.Name
+		s.schedules.nameByMessage[eventstore.Position(r.Number)] = r.Name
 	default:
 		return false
 	}

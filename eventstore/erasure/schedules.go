@@ -32,34 +32,34 @@ type scheduleVersion struct {
 // schedules decides which schedule definitions to erase: those that match the erasure's selection, and those that
 // published an erased message. A schedule's current definition is kept, because it still needs it to run.
 type schedules struct {
-	runs   map[eventstore.Position]string // name of the schedule that published each message
-	live   map[string]*scheduleVersion    // current definition of each schedule; nil if it was deleted
-	erased map[definition]bool
+	nameByMessage map[eventstore.Position]string // name of the schedule that published each message
+	currentByName map[string]*scheduleVersion    // current definition of each schedule; nil if it was deleted
+	erased        map[definition]bool
 }
 
-// learn tracks the schedules in an event, and reports whether the event needs no further processing.
-func (c *schedules) learn(s *Subject, e *event) (done bool) {
+// trackEvent tracks the schedules in an event, and reports whether the event needs no further processing.
+func (c *schedules) trackEvent(s *Subject, e *event) (done bool) {
 	name := asText(valueAtPath(e.data, "schedule"))
 	switch e.kind {
 	case eventstore.ScheduleAdvanced:
 		if id := asNumber(valueAtPath(e.data, "message_id")); s.origins[eventstore.MessageID(id)] {
-			c.runs[eventstore.Position(id)] = name
+			c.nameByMessage[eventstore.Position(id)] = name
 		}
 	case eventstore.ScheduleDeleted:
-		c.live[name] = nil
+		c.currentByName[name] = nil
 	case eventstore.ChannelDeleted:
-		for name, d := range c.live {
+		for name, d := range c.currentByName {
 			if d != nil && d.channel == e.channel {
-				c.live[name] = nil
+				c.currentByName[name] = nil
 			}
 		}
 	default:
 		if e.kind == eventstore.ScheduleDeclared {
-			delete(c.live, name)
+			delete(c.currentByName, name)
 		}
-		for _, d := range s.definitions(e) {
-			if _, known := c.live[d.name]; !known {
-				c.live[d.name] = d
+		for _, d := range s.scheduleVersionsIn(e) {
+			if _, known := c.currentByName[d.name]; !known {
+				c.currentByName[d.name] = d
 			}
 		}
 		return false
@@ -70,9 +70,9 @@ func (c *schedules) learn(s *Subject, e *event) (done bool) {
 // SetSchedules sets the current schedule definitions from the rows of leat.schedules, given as a JSON array. They
 // replace the definitions learned from events.
 func (s *Subject) SetSchedules(rows json.RawMessage) {
-	clear(s.schedules.live)
-	for _, d := range s.definitions(&event{kind: eventstore.CatalogSnapshot, data: map[string]any{"table": "schedules", "rows": decode(rows)}}) {
-		s.schedules.live[d.name] = d
+	clear(s.schedules.currentByName)
+	for _, d := range s.scheduleVersionsIn(&event{kind: eventstore.CatalogSnapshot, data: map[string]any{"table": "schedules", "rows": decode(rows)}}) {
+		s.schedules.currentByName[d.name] = d
 	}
 }
 
@@ -80,7 +80,7 @@ func (s *Subject) SetSchedules(rows json.RawMessage) {
 // occur.
 func (s *Subject) Follow(before, after *wire.Event) {
 	definitions := func(e *wire.Event) []*scheduleVersion {
-		return s.definitions(&event{kind: eventstore.Kind(e.Kind), data: decode(e.Data)})
+		return s.scheduleVersionsIn(&event{kind: eventstore.Kind(e.Kind), data: decode(e.Data)})
 	}
 	left := definitions(after)
 	for _, d := range definitions(before) {
@@ -90,12 +90,12 @@ func (s *Subject) Follow(before, after *wire.Event) {
 	}
 }
 
-// definitions returns the schedule definitions in an event that have not been erased yet.
-func (s *Subject) definitions(e *event) (all []*scheduleVersion) {
+// scheduleVersionsIn returns the schedule definitions in an event that have not been erased yet.
+func (s *Subject) scheduleVersionsIn(e *event) (all []*scheduleVersion) {
 	add := func(d *scheduleVersion, name string, key, headers any, payload []byte) {
 		d.headers, _ = headers.(map[string]any)
 		if erased := len(d.headers) == 1 && d.headers["leat-erased"] == true; !erased {
-			d.definition = definition{name, asText(key), canonical(payload), canonical(appendJSONB(nil, d.headers))}
+			d.definition = definition{name, asText(key), canonicalPayload(payload), canonicalPayload(appendJSONB(nil, d.headers))}
 			all = append(all, d)
 		}
 	}
@@ -104,14 +104,14 @@ func (s *Subject) definitions(e *event) (all []*scheduleVersion) {
 		add(&scheduleVersion{channel: e.channel, since: e.position, edits: blankingEdits("")},
 			asText(valueAtPath(e.data, "schedule")), valueAtPath(e.data, "routing_key"), valueAtPath(e.data, "headers"), payload)
 	}
-	for i, row := range rowsOf(e, "schedules") {
+	for i, row := range catalogSnapshotRows(e, "schedules") {
 		payload, _ := hex.DecodeString(strings.TrimPrefix(asText(valueAtPath(row, "payload")), `\x`)) // cannot fail: PostgreSQL encoded it
-		add(&scheduleVersion{channel: s.channel(valueAtPath(row, "channel_id")), since: eventstore.Position(asNumber(valueAtPath(e.data, "as_of"))), edits: blankingEdits(`\x`, "rows", strconv.Itoa(i))},
+		add(&scheduleVersion{channel: s.channelName(valueAtPath(row, "channel_id")), since: eventstore.Position(asNumber(valueAtPath(e.data, "as_of"))), edits: blankingEdits(`\x`, "rows", strconv.Itoa(i))},
 			asText(valueAtPath(row, "name")), valueAtPath(row, "routing_key"), valueAtPath(row, "headers"), payload)
 	}
-	path, ok := configurationOf(e)
+	path, ok := appliedConfigPath(e)
 	path = appendPath(path, "configuration", "schedules")
-	for _, name := range namesOf(valueAtPath(e.data, path...)) {
+	for _, name := range sortedJSONBKeys(valueAtPath(e.data, path...)) {
 		spec := valueAtPath(e.data, appendPath(path, name)...)
 		payload := appendJSONB(nil, valueAtPath(spec, "payload"))
 		if encoded, has := valueAtPath(spec, "payloadBase64").(string); has {
@@ -119,16 +119,16 @@ func (s *Subject) definitions(e *event) (all []*scheduleVersion) {
 		}
 		// Remove the whole entry. Otherwise reapplying the configuration would declare a schedule without a message.
 		if ok {
-			add(&scheduleVersion{channel: asText(valueAtPath(spec, "channel")), since: e.position, fromConfiguration: true, edits: []Edit{remove(appendPath(path, name)...)}},
+			add(&scheduleVersion{channel: asText(valueAtPath(spec, "channel")), since: e.position, fromConfiguration: true, edits: []Edit{newRemoveEdit(appendPath(path, name)...)}},
 				name, valueAtPath(spec, "routingKey"), valueAtPath(spec, "headers"), payload)
 		}
 	}
 	return all
 }
 
-// configurationOf returns the JSON path at which an event holds an applied configuration (the data of config.applied).
-func configurationOf(e *event) (path []string, ok bool) {
-	if rowsOf(e, "configuration") != nil {
+// appliedConfigPath returns the JSON path at which an event holds an applied configuration (the data of config.applied).
+func appliedConfigPath(e *event) (path []string, ok bool) {
+	if catalogSnapshotRows(e, "configuration") != nil {
 		return []string{"rows", "0", "data"}, true
 	}
 	return nil, e.kind == eventstore.ConfigApplied
@@ -136,13 +136,13 @@ func configurationOf(e *event) (path []string, ok bool) {
 
 func blankingEdits(payload string, path ...string) []Edit {
 	return []Edit{
-		set("", appendPath(path, "routing_key")...), set(payload, appendPath(path, "payload")...),
-		set(wire.ContentJSON, appendPath(path, "content_type")...), set(map[string]any{"leat-erased": true}, appendPath(path, "headers")...),
+		newSetEdit("", appendPath(path, "routing_key")...), newSetEdit(payload, appendPath(path, "payload")...),
+		newSetEdit(wire.ContentJSON, appendPath(path, "content_type")...), newSetEdit(map[string]any{"leat-erased": true}, appendPath(path, "headers")...),
 	}
 }
 
-// canonical normalizes JSON, because jsonb preserves neither white space nor key order.
-func canonical(payload []byte) string {
+// canonicalPayload normalizes JSON, because jsonb preserves neither white space nor key order.
+func canonicalPayload(payload []byte) string {
 	var value any
 	if json.Unmarshal(payload, &value) != nil {
 		return string(payload)
@@ -152,14 +152,14 @@ func canonical(payload []byte) string {
 
 // HasSchedules reports whether a definition of a schedule belongs to the erasure.
 func (s *Subject) HasSchedules() bool {
-	s.schedules.choose(s)
+	s.schedules.markDefinitionsToErase(s)
 	return len(s.schedules.erased) > 0
 }
 
-func (c *schedules) choose(s *Subject) {
+func (c *schedules) markDefinitionsToErase(s *Subject) {
 	byName := map[string][]*scheduleVersion{}
 	for _, e := range s.events {
-		for _, d := range s.definitions(e) {
+		for _, d := range s.scheduleVersionsIn(e) {
 			byName[d.name] = append(byName[d.name], d)
 			headers := map[string]any{scheduleHeader: d.name}
 			maps.Copy(headers, d.headers)
@@ -168,7 +168,7 @@ func (c *schedules) choose(s *Subject) {
 			}
 		}
 	}
-	for position, name := range c.runs {
+	for position, name := range c.nameByMessage {
 		if d := definitionAt(byName[name], position); d != nil {
 			c.erased[d.definition] = true
 		}
@@ -194,12 +194,12 @@ func definitionAt(all []*scheduleVersion, position eventstore.Position) (found *
 }
 
 func (c *schedules) erases(d *scheduleVersion) bool {
-	live := c.live[d.name]
+	live := c.currentByName[d.name]
 	return c.erased[d.definition] && (live == nil || live.definition != d.definition)
 }
 
 func (c *schedules) stillLive() (names []string) {
-	for name, d := range c.live {
+	for name, d := range c.currentByName {
 		if d != nil && c.erased[d.definition] {
 			names = append(names, name)
 		}
@@ -208,14 +208,14 @@ func (c *schedules) stillLive() (names []string) {
 	return names
 }
 
-// files returns the digests of the configuration files that contain an erased schedule definition. The digests must be
+// configDigestsToErase returns the digests of the configuration files that contain an erased schedule definition. The digests must be
 // erased too, because they could confirm a guess of the erased content.
-func (c *schedules) files(s *Subject) map[string]bool {
-	c.choose(s)
+func (c *schedules) configDigestsToErase(s *Subject) map[string]bool {
+	c.markDefinitionsToErase(s)
 	digests := map[string]bool{}
 	for _, e := range s.events {
-		path, ok := configurationOf(e)
-		if files := asList(valueAtPath(e.data, appendPath(path, "files")...)); ok && len(files) > 0 && slices.ContainsFunc(s.definitions(e), c.erases) {
+		path, ok := appliedConfigPath(e)
+		if files := asList(valueAtPath(e.data, appendPath(path, "files")...)); ok && len(files) > 0 && slices.ContainsFunc(s.scheduleVersionsIn(e), c.erases) {
 			if digest := asText(files[len(files)-1]); !isPseudonym(digest) {
 				digests[digest] = true
 			}
@@ -224,20 +224,20 @@ func (c *schedules) files(s *Subject) map[string]bool {
 	return digests
 }
 
-func (p *planner) schedule(e *event) {
-	path, configured := configurationOf(e)
+func (p *planner) planScheduleErasure(e *event) {
+	path, configured := appliedConfigPath(e)
 	var edits []Edit
-	for _, d := range p.definitions(e) {
+	for _, d := range p.scheduleVersionsIn(e) {
 		if p.schedules.erases(d) {
 			edits = append(edits, d.edits...)
 		}
 	}
 	for i, digest := range asList(valueAtPath(e.data, appendPath(path, "files")...)) {
-		if configured && p.files[asText(digest)] {
-			edits = append(edits, set(p.pseudonym(asText(digest)), appendPath(path, "files", strconv.Itoa(i))...))
+		if configured && p.configDigestsToErase[asText(digest)] {
+			edits = append(edits, newSetEdit(p.pseudonym(asText(digest)), appendPath(path, "files", strconv.Itoa(i))...))
 		}
 	}
-	if edits != nil && p.edit(e, fieldSchedules, edits...) && configured {
+	if edits != nil && p.addEditsUnlessSealed(e, fieldSchedules, edits...) && configured {
 		p.renames[Rename{Table: "configuration"}] = true
 	}
 }

@@ -58,7 +58,7 @@ var decimal = regexp.MustCompile(`^-?(0|[1-9]\d{0,99})(\.\d{1,100})?$`)
 // ParseHeaders reads a JSON object. It returns nil for anything else.
 func ParseHeaders(object json.RawMessage) (wanted Headers) {
 	members := decode(object)
-	for _, name := range namesOf(members) {
+	for _, name := range sortedJSONBKeys(members) {
 		value := valueAtPath(members, name)
 		wanted = append(wanted, [2]map[string]any{{name: value}, {name: swapScalarTypes(value)}})
 	}

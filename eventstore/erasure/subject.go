@@ -42,25 +42,25 @@ type event struct {
 	data     any
 	sealed   bool
 
-	ids, origins   []eventstore.MessageID
-	hasContentType bool // the event has a content type
-	overlaid       bool // the event's message copies add headers to those of their originals
+	ids, origins     []eventstore.MessageID
+	hasContentType   bool // the event has a content type
+	hasHeaderOverlay bool // the event's message copies add headers to those of their originals
 }
 
 // Subject collects all data that belongs to the messages of an erasure. Feed it the messages' own events before the
 // events that refer to them, as log order does. Irrelevant or repeated events are harmless.
 type Subject struct {
-	selection Selection
-	origins   map[eventstore.MessageID]bool // true: the message is being erased now; false: an earlier erasure removed it
-	messages  map[eventstore.MessageID]*Message
-	events    map[eventstore.Position]*event
-	channels  map[string]string // maps channel IDs to names, if the events identify channels by name
-	heldKeys  map[Key]bool
-	producers map[Key]bool
-	sequences map[Key]bool // values of the Durable Streams header Stream-Seq to erase
-	schedules schedules
-	claims    claims
-	relatives []eventstore.MessageID
+	selection         Selection
+	origins           map[eventstore.MessageID]bool // true: the message is being erased now; false: an earlier erasure removed it
+	messages          map[eventstore.MessageID]*Message
+	events            map[eventstore.Position]*event
+	channelNameByID   map[string]string // maps channel IDs to names, if the events identify channels by name
+	keysStillInUse    map[Key]bool
+	producers         map[Key]bool
+	streamSeqsToErase map[Key]bool // values of the Durable Streams header Stream-Seq to erase
+	schedules         schedules
+	dequeues          dequeueTracker
+	relatives         []eventstore.MessageID
 
 	droppedKeys   map[Key]bool // see Residue
 	droppedPlaces []Place
@@ -72,10 +72,10 @@ func NewSubject(selection Selection) *Subject {
 	return &Subject{
 		selection: selection,
 		origins:   map[eventstore.MessageID]bool{}, messages: map[eventstore.MessageID]*Message{},
-		events: map[eventstore.Position]*event{}, channels: map[string]string{},
-		heldKeys: map[Key]bool{}, producers: map[Key]bool{}, sequences: map[Key]bool{}, droppedKeys: map[Key]bool{},
-		schedules: schedules{runs: map[eventstore.Position]string{}, live: map[string]*scheduleVersion{}, erased: map[definition]bool{}},
-		claims:    claims{erased: map[claim]bool{}, recent: map[claim][]*event{}},
+		events: map[eventstore.Position]*event{}, channelNameByID: map[string]string{},
+		keysStillInUse: map[Key]bool{}, producers: map[Key]bool{}, streamSeqsToErase: map[Key]bool{}, droppedKeys: map[Key]bool{},
+		schedules: schedules{nameByMessage: map[eventstore.Position]string{}, currentByName: map[string]*scheduleVersion{}, erased: map[definition]bool{}},
+		dequeues:  dequeueTracker{erased: map[dequeueID]bool{}, recent: map[dequeueID][]*event{}},
 	}
 }
 
@@ -106,11 +106,11 @@ func (s *Subject) Has(id eventstore.MessageID) bool { return s.origins[id] || s.
 func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	kind := eventstore.Kind(e.Kind)
 	if kind == eventstore.MessageDelivered {
-		s.learnDelivery(e, sealed)
+		s.trackDelivery(e, sealed)
 		return
 	}
-	s.learnRelatives(kind, e)
-	if !s.concerns(kind, e) {
+	s.trackRelatedMessages(kind, e)
+	if !s.isRelevantEvent(kind, e) {
 		return
 	}
 	kept := &event{position: e.Position, kind: kind, channel: e.Channel, data: decode(e.Data), sealed: sealed}
@@ -119,17 +119,17 @@ func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	}
 	switch kind {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
-		s.learnMessages(e, kept)
+		s.trackMessages(e, kept)
 	case eventstore.ChannelDeclared:
-		s.channels[asText(valueAtPath(kept.data, "id"))] = e.Channel
+		s.channelNameByID[asText(valueAtPath(kept.data, "id"))] = e.Channel
 		return
 	default:
-		for _, row := range rowsOf(kept, "channels") {
-			if id := asText(valueAtPath(row, "id")); s.channels[id] == "" {
-				s.channels[id] = asText(valueAtPath(row, "name"))
+		for _, row := range catalogSnapshotRows(kept, "channels") {
+			if id := asText(valueAtPath(row, "id")); s.channelNameByID[id] == "" {
+				s.channelNameByID[id] = asText(valueAtPath(row, "name"))
 			}
 		}
-		if s.schedules.learn(s, kept) || rowsOf(kept, "channels") != nil {
+		if s.schedules.trackEvent(s, kept) || catalogSnapshotRows(kept, "channels") != nil {
 			return
 		}
 	}
@@ -138,19 +138,19 @@ func (s *Subject) Learn(e *wire.Event, sealed bool) {
 
 // Concerns reports whether an event may be relevant to the erasure, so that Learn would record it. It does not read
 // e.Data.
-func (s *Subject) Concerns(e *wire.Event) bool { return s.concerns(eventstore.Kind(e.Kind), e) }
+func (s *Subject) Concerns(e *wire.Event) bool { return s.isRelevantEvent(eventstore.Kind(e.Kind), e) }
 
-func (s *Subject) concerns(kind eventstore.Kind, e *wire.Event) bool {
+func (s *Subject) isRelevantEvent(kind eventstore.Kind, e *wire.Event) bool {
 	switch kind {
 	case eventstore.MessagePublished:
 		return s.origins[eventstore.MessageID(e.Position)]
 	case eventstore.MessageCopied:
 		return slices.ContainsFunc(e.Origins, s.Has)
 	case eventstore.MessageDelivered:
-		return s.losesKey(e)
+		return s.erasesDeliveryKey(e)
 	default:
 		if isFailure(kind) {
-			return s.isNamedBy(e)
+			return s.isReferencedBy(e)
 		}
 		return kinds.Of(kind).Personal() || kinds.Of(kind).Has(kinds.Context)
 	}
@@ -162,12 +162,12 @@ func isFailure(kind eventstore.Kind) bool {
 	return row.Has(kinds.Fails) || (row.State != "" && row.Texts != nil)
 }
 
-// isNamedBy reports whether an event is about one of the messages.
-func (s *Subject) isNamedBy(e *wire.Event) bool {
-	return slices.ContainsFunc(e.Messages, s.Has) || slices.ContainsFunc(e.Ranges, s.hasWithin)
+// isReferencedBy reports whether an event is about one of the messages.
+func (s *Subject) isReferencedBy(e *wire.Event) bool {
+	return slices.ContainsFunc(e.Messages, s.Has) || slices.ContainsFunc(e.Ranges, s.hasMessageInRange)
 }
 
-func (s *Subject) hasWithin(ends [2]eventstore.MessageID) bool {
+func (s *Subject) hasMessageInRange(ends [2]eventstore.MessageID) bool {
 	for id := ends[0]; id <= ends[1]; id++ {
 		if s.Has(id) {
 			return true
@@ -176,17 +176,17 @@ func (s *Subject) hasWithin(ends [2]eventstore.MessageID) bool {
 	return false
 }
 
-func (s *Subject) learnMessages(e *wire.Event, kept *event) {
+func (s *Subject) trackMessages(e *wire.Event, kept *event) {
 	kept.ids, kept.origins = slices.Clone(e.Messages), slices.Clone(e.Origins)
 	versions := valueAtPath(kept.data, "keyVersions")
 	if kept.kind == eventstore.MessagePublished {
 		kept.origins, versions = kept.ids, []any{valueAtPath(kept.data, "keyVersion")}
 		kept.hasContentType = e.ContentType != "" && e.ContentType != wire.ContentJSON
 		if name := asText(valueAtPath(decode(e.Headers), scheduleHeader)); name != "" {
-			s.schedules.runs[e.Position] = name
+			s.schedules.nameByMessage[e.Position] = name
 		}
 	} else {
-		kept.overlaid = len(e.Headers) > 0
+		kept.hasHeaderOverlay = len(e.Headers) > 0
 	}
 	for i, key := range KeysOf(e) {
 		if i >= len(kept.origins) || !s.origins[kept.origins[i]] {
@@ -204,7 +204,7 @@ func (s *Subject) learnMessages(e *wire.Event, kept *event) {
 func (s *Subject) Blame(e *wire.Event) {
 	data := decode(e.Data)
 	if producer := asText(valueAtPath(data, "producer")); producer == "" {
-		s.sequences[Key{e.Channel, asText(valueAtPath(data, "seq"))}] = true
+		s.streamSeqsToErase[Key{e.Channel, asText(valueAtPath(data, "seq"))}] = true
 	} else if !isPseudonym(producer) {
 		s.producers[Key{e.Channel, producer}] = true
 	}
@@ -212,10 +212,10 @@ func (s *Subject) Blame(e *wire.Event) {
 
 // Hold exempts a routing key from erasure in circuit breaker state and per-key stream versions, because other messages
 // still depend on that state.
-func (s *Subject) Hold(k Key) { s.heldKeys[k] = true }
+func (s *Subject) Hold(k Key) { s.keysStillInUse[k] = true }
 
 // Holds reports whether Hold was called for a key.
-func (s *Subject) Holds(k Key) bool { return s.heldKeys[k] }
+func (s *Subject) Holds(k Key) bool { return s.keysStillInUse[k] }
 
 // Origins returns the published messages in ascending order.
 func (s *Subject) Origins() []eventstore.MessageID {
@@ -254,7 +254,7 @@ func (s *Subject) Keys() map[Key]bool {
 // value, the writer sequence of Durable Streams.
 func (s *Subject) Producers() []Key {
 	all := slices.AppendSeq([]Key{}, maps.Keys(s.producers))
-	for k := range s.sequences {
+	for k := range s.streamSeqsToErase {
 		all = append(all, Key{Channel: k.Channel})
 	}
 	return all
@@ -282,8 +282,10 @@ func (s *Subject) SealedKeys() map[Key]bool {
 	return keys
 }
 
-// channel translates a channel ID into the identifier that the events use.
-func (s *Subject) channel(id any) string { return cmp.Or(s.channels[asText(id)], asText(id)) }
+// channelName translates a channel ID into the identifier that the events use.
+func (s *Subject) channelName(id any) string {
+	return cmp.Or(s.channelNameByID[asText(id)], asText(id))
+}
 
 // pseudonymPrefix begins the results of leat_core.pseudonym.
 const pseudonymPrefix = "leat-erased:"
@@ -295,7 +297,7 @@ func isPseudonym(name string) bool { return strings.HasPrefix(name, pseudonymPre
 // same data, so the caller must add them to the erasure.
 func (s *Subject) Relatives() []eventstore.MessageID { return s.relatives }
 
-func (s *Subject) learnRelatives(kind eventstore.Kind, e *wire.Event) {
+func (s *Subject) trackRelatedMessages(kind eventstore.Kind, e *wire.Event) {
 	var field string
 	switch {
 	case kind == eventstore.MessagePublished && s.origins[eventstore.MessageID(e.Position)]:

@@ -17,11 +17,11 @@ type Traces struct {
 
 // The bits of Traces.Topics. Archives store them.
 const (
-	topicChannels  = 1 << iota // the event maps a channel's name to its ID, or deletes a channel
-	topicSchedules             // the event declares or deletes a schedule
-	topicProducers             // the event holds a snapshot of stream producers
-	topicPoints                // the event holds the state of replication points paused by a failure
-	topicReaders               // the event holds a projection or log mirror error, which may quote any event
+	topicChannels     = 1 << iota // the event maps a channel's name to its ID, or deletes a channel
+	topicSchedules                // the event declares or deletes a schedule
+	topicProducers                // the event holds a snapshot of stream producers
+	topicPausedPoints             // the event holds the state of replication points paused by a failure
+	topicReaderErrors             // the event holds a projection or log mirror error, which may quote any event
 )
 
 // TracesOf returns the Traces of an event.
@@ -41,11 +41,11 @@ func TracesOf(e *wire.Event) (t Traces) {
 	case eventstore.ScheduleDeleted:
 		t.Topics = topicSchedules
 	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped, eventstore.MirrorSkipped:
-		t.Topics = topicReaders
+		t.Topics = topicReaderErrors
 	case eventstore.StreamIndexed, eventstore.PointAltered, eventstore.ProducerAdvanced:
 		t.Streams = []string{e.Channel}
 	case eventstore.ScheduleDeclared, eventstore.ConfigApplied, eventstore.CatalogSnapshot, eventstore.LogDropped:
-		new(Subject).traceState(&t, &event{kind: kind, data: decode(e.Data)})
+		new(Subject).addStateTraces(&t, &event{kind: kind, data: decode(e.Data)})
 	default:
 	}
 	return t
@@ -57,21 +57,21 @@ func (t *Traces) addKey(key string) {
 	}
 }
 
-// traceState adds to t the search attributes of an event that holds catalog data, or the state saved when retention
+// addStateTraces adds to t the search attributes of an event that holds catalog data, or the state saved when retention
 // dropped older events.
-func (s *Subject) traceState(t *Traces, e *event) {
+func (s *Subject) addStateTraces(t *Traces, e *event) {
 	s.eachKey(e, func(k Key, _ ...Edit) { t.addKey(k.Name) })
-	for _, d := range s.definitions(e) {
+	for _, d := range s.scheduleVersionsIn(e) {
 		t.addKey(d.key)
 		t.Topics |= topicSchedules
 	}
-	_, configured := configurationOf(e) // any configuration may need an edit, as it lists the digests of earlier files
+	_, configured := appliedConfigPath(e) // any configuration may need an edit, as it lists the digests of earlier files
 	paused := func(point any) bool { return stoppedReason.MatchString(asText(valueAtPath(point, "paused"))) }
 	for topic, has := range map[uint]bool{
-		topicSchedules: configured || e.kind == eventstore.ScheduleDeclared,
-		topicChannels:  len(rowsOf(e, "channels")) > 0,
-		topicProducers: len(rowsOf(e, "stream_producers")) > 0,
-		topicPoints:    slices.ContainsFunc(asList(valueAtPath(e.data, "points")), paused),
+		topicSchedules:    configured || e.kind == eventstore.ScheduleDeclared,
+		topicChannels:     len(catalogSnapshotRows(e, "channels")) > 0,
+		topicProducers:    len(catalogSnapshotRows(e, "stream_producers")) > 0,
+		topicPausedPoints: slices.ContainsFunc(asList(valueAtPath(e.data, "points")), paused),
 	} {
 		if has {
 			t.Topics |= topic
@@ -82,33 +82,33 @@ func (s *Subject) traceState(t *Traces, e *event) {
 // Traces returns the attributes by which to search for further relevant events. The result can grow with each call of
 // Learn.
 func (s *Subject) Traces() Traces {
-	t, keys, streams := Traces{Topics: topicReaders}, map[string]bool{}, map[string]bool{}
+	t, keys, streams := Traces{Topics: topicReaderErrors}, map[string]bool{}, map[string]bool{}
 	if key := s.selection.RoutingKey; key != nil && *key != "" {
 		keys[*key] = true
 	} else if key != nil || s.selection.Headers != nil { // with no routing key to search for, all schedule events must be read
 		t.Topics |= topicSchedules
 	}
 	for _, m := range s.messages {
-		if m.Key != "" && !s.heldKeys[Key{m.Channel, m.Key}] {
+		if m.Key != "" && !s.keysStillInUse[Key{m.Channel, m.Key}] {
 			keys[m.Key] = true
 		}
 		if m.Offset >= 0 && !streams[m.Channel] {
-			streams[m.Channel], t.Streams, t.Topics = true, append(t.Streams, m.Channel), t.Topics|topicPoints
+			streams[m.Channel], t.Streams, t.Topics = true, append(t.Streams, m.Channel), t.Topics|topicPausedPoints
 		}
 	}
 	for key := range keys {
 		t.addKey(key)
 	}
-	if len(s.producers)+len(s.sequences) > 0 {
+	if len(s.producers)+len(s.streamSeqsToErase) > 0 {
 		t.Topics |= topicProducers
 	}
-	if len(s.schedules.runs) > 0 || s.HasSchedules() {
+	if len(s.schedules.nameByMessage) > 0 || s.HasSchedules() {
 		t.Topics |= topicSchedules
 	}
 	for _, e := range s.events {
 		var own Traces
 		if e.channel == "" { // snapshots and log.dropped name channels by their ids
-			s.traceState(&own, e)
+			s.addStateTraces(&own, e)
 		}
 		if own.Topics&t.Topics != 0 || slices.ContainsFunc(own.Keys, func(key string) bool { return keys[key] }) {
 			t.Topics |= topicChannels

@@ -13,9 +13,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// restoredFrom is the prefix of the optional checkpoint line that gives the log's name (C2SP origin) before the last
+// restoredFromPrefix is the prefix of the optional checkpoint line that gives the log's name (C2SP origin) before the last
 // restore.
-const restoredFrom = "restored-from "
+const restoredFromPrefix = "restored-from "
 
 // ErrUnknownKey is the error for a checkpoint that no trusted key has signed.
 var ErrUnknownKey = errors.New("the checkpoint is not signed with this key")
@@ -40,7 +40,7 @@ func (c Checkpoint) Sign(keys Keys) (string, error) {
 	}
 	text := fmt.Sprintf("%s\n%d\n%s\n", c.Origin, c.Size, base64.StdEncoding.EncodeToString(c.Root[:]))
 	if c.Previous != "" {
-		text += restoredFrom + c.Previous + "\n"
+		text += restoredFromPrefix + c.Previous + "\n"
 	}
 	signed, err := note.Sign(&note.Note{Text: text}, signers...)
 	return string(signed), err
@@ -82,7 +82,7 @@ func ParseCheckpoint(signed string) (c Checkpoint, err error) {
 		return c, bad
 	}
 	for _, line := range lines[3:] {
-		if origin, ours := strings.CutPrefix(line, restoredFrom); ours {
+		if origin, ours := strings.CutPrefix(line, restoredFromPrefix); ours {
 			c.Previous = origin
 		}
 	}

@@ -99,12 +99,12 @@ func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.Messa
 			flow.Truncated = true
 			continue
 		}
-		p, err := proof.unsignedPart()
+		p, err := proof.unverifiedFlowPart()
 		if err != nil {
 			return nil, fmt.Errorf("the proof of message %d: %w", id, err)
 		}
 		parts = append(parts, p)
-		p.markShown(shown)
+		p.collectMessageIDs(shown)
 	}
 	for i, connected := range connectedParts(parts) {
 		if connected {
@@ -112,7 +112,7 @@ func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.Messa
 		}
 		flow.Truncated = flow.Truncated || !connected || parts[i].proof.Truncated
 	}
-	return flow, flow.extend(prove)
+	return flow, flow.addConsistencyProofs(prove)
 }
 
 // Verify checks each proof as Proof.Verify does. It also checks that all come from one log, and that their events
@@ -134,17 +134,17 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 		case shown[proof.MessageID] || i > 1 && proof.MessageID < p.Proofs[i-1].MessageID:
 			return VerifiedFlow{}, fmt.Errorf("the proof of message %d is repeated or out of order", proof.MessageID)
 		}
-		parts[i] = partOf(proof, v.Events)
+		parts[i] = newFlowPart(proof, v.Events)
 		for _, m := range parts[i].messages {
 			if !shown[m.MessageID] {
 				flow.Messages = append(flow.Messages, m)
 			}
 		}
-		parts[i].markShown(shown)
+		parts[i].collectMessageIDs(shown)
 		flow.Proofs, flow.Truncated = append(flow.Proofs, v), flow.Truncated || v.Truncated
 	}
 	var err error
-	if flow.Checkpoint, err = p.latest(keys, flow.Proofs); err != nil {
+	if flow.Checkpoint, err = p.verifyLatestCheckpoint(keys, flow.Proofs); err != nil {
 		return VerifiedFlow{}, err
 	}
 	if i := slices.Index(connectedParts(parts), false); i >= 0 {
@@ -179,19 +179,19 @@ type flowPart struct {
 	parents  map[domain.MessageID]domain.MessageID // parent of each copy that was not made directly from its origin
 }
 
-// unsignedPart extracts a proof's messages and their links without checking the signature, because the proof's creator
+// unverifiedFlowPart extracts a proof's messages and their links without checking the signature, because the proof's creator
 // has no verification key.
-func (p *Proof) unsignedPart() (flowPart, error) {
+func (p *Proof) unverifiedFlowPart() (flowPart, error) {
 	checkpoint, err := ParseCheckpoint(p.Checkpoint)
 	if err != nil {
 		return flowPart{}, err
 	}
 	events, err := p.VerifyEvents(checkpoint)
-	return partOf(p, events), err
+	return newFlowPart(p, events), err
 }
 
-// partOf builds a family (a message with its copies and corrections) from a proof's verified events.
-func partOf(proof *Proof, events []VerifiedEvent) flowPart {
+// newFlowPart builds a family (a message with its copies and corrections) from a proof's verified events.
+func newFlowPart(proof *Proof, events []VerifiedEvent) flowPart {
 	all := make([]*wire.Event, len(events))
 	for i := range events {
 		all[i] = &events[i].Event
@@ -200,7 +200,7 @@ func partOf(proof *Proof, events []VerifiedEvent) flowPart {
 	for i := range events {
 		switch e := &events[i]; e.Kind {
 		case "message.published":
-			p.messages = append(p.messages, publishedBy(e))
+			p.messages = append(p.messages, messageFromPublishEvent(e))
 		case "message.copied":
 			var data struct {
 				Parents []domain.MessageID `json:"parents"`
@@ -218,7 +218,7 @@ func partOf(proof *Proof, events []VerifiedEvent) flowPart {
 	return p
 }
 
-func publishedBy(e *VerifiedEvent) VerifiedMessage {
+func messageFromPublishEvent(e *VerifiedEvent) VerifiedMessage {
 	field := tree.FieldNames[tree.Data]
 	m := VerifiedMessage{MessageID: domain.MessageID(e.Position), Channel: e.Channel, At: e.At, Withheld: slices.Contains(e.Withheld, field)}
 	var data struct {
@@ -232,7 +232,7 @@ func publishedBy(e *VerifiedEvent) VerifiedMessage {
 	return m
 }
 
-func (p flowPart) markShown(shown map[domain.MessageID]bool) {
+func (p flowPart) collectMessageIDs(shown map[domain.MessageID]bool) {
 	shown[p.proof.MessageID] = true
 	for _, m := range p.messages {
 		shown[m.MessageID] = true

@@ -13,7 +13,7 @@ func (p *FlowProof) Relatives() (int, error) {
 	parts := make([]flowPart, len(p.Proofs))
 	for i, proof := range p.Proofs {
 		var err error
-		if parts[i], err = proof.unsignedPart(); err != nil {
+		if parts[i], err = proof.unverifiedFlowPart(); err != nil {
 			return 0, fmt.Errorf("the proof of message %d: %w", proof.MessageID, err)
 		}
 	}
@@ -29,7 +29,7 @@ func directLineage(parts []flowPart) (relatives int, missing []domain.MessageID)
 	}
 	up, down, shown := edges{}, edges{}, map[domain.MessageID]bool{}
 	for _, p := range parts {
-		p.markShown(shown)
+		p.collectMessageIDs(shown)
 		for _, m := range p.messages {
 			for _, from := range append([]domain.MessageID{m.CopyOf, m.Corrects, p.parents[m.MessageID]}, m.CausedBy...) {
 				if from != 0 {

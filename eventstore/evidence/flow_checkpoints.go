@@ -24,8 +24,8 @@ type Extension struct {
 // maxNewCheckpoints is how many new checkpoints may appear while a flow's consistency proofs are being collected.
 const maxNewCheckpoints = 20
 
-// extend adds consistency proofs until every checkpoint is linked to the latest one.
-func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof, error)) error {
+// addConsistencyProofs adds consistency proofs until every checkpoint is linked to the latest one.
+func (p *FlowProof) addConsistencyProofs(prove func(id domain.MessageID, since int64) (*Proof, error)) error {
 	open := map[int64]bool{}
 	note := func(signed string) error {
 		c, err := ParseCheckpoint(signed)
@@ -52,9 +52,9 @@ func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof,
 	return nil
 }
 
-// latest verifies that the consistency proofs in p.Extensions link every proof's checkpoint to the same latest
+// verifyLatestCheckpoint verifies that the consistency proofs in p.Extensions link every proof's checkpoint to the same latest
 // checkpoint, and returns it.
-func (p *FlowProof) latest(keys *Trusted, proofs []Verified) (Checkpoint, error) {
+func (p *FlowProof) verifyLatestCheckpoint(keys *Trusted, proofs []Verified) (Checkpoint, error) {
 	open := map[int64]Checkpoint{} // checkpoints not yet linked to a later one, by tree size
 	fits := func(c Checkpoint) bool {
 		same, known := open[c.Size]

@@ -112,13 +112,13 @@ func (p *Proof) Verify(keys *Trusted, older *Checkpoint) (v Verified, err error)
 
 // VerifyEvents verifies the proof's events against a checkpoint that the caller already trusts. It checks no signature.
 func (p *Proof) VerifyEvents(c Checkpoint) (events []VerifiedEvent, err error) {
-	records, err := p.records()
+	records, err := p.recordedRewrites()
 	if err != nil {
 		return nil, err
 	}
 	for i := range p.Events {
 		e := &p.Events[i]
-		opened, err := e.open(records)
+		opened, err := e.rebuildAndHash(records)
 		if err != nil {
 			return nil, fmt.Errorf("event %d: %w", e.Event.Position, err)
 		}
@@ -148,8 +148,8 @@ func (e *VerifiedEvent) Names(id domain.MessageID) bool {
 	return slices.Contains(e.Messages, id) || slices.ContainsFunc(e.Ranges, func(r [2]domain.MessageID) bool { return r[0] <= id && id <= r[1] })
 }
 
-// open rebuilds the full event from the fields that the proof lists separately, and computes its Merkle leaf.
-func (e *ProofEvent) open(records *tree.Segment) (v VerifiedEvent, err error) {
+// rebuildAndHash rebuilds the full event from the fields that the proof lists separately, and computes its Merkle leaf.
+func (e *ProofEvent) rebuildAndHash(records *tree.Segment) (v VerifiedEvent, err error) {
 	v.Event = e.Event
 	if err := tree.CheckTimes(&v.Event); err != nil {
 		return v, err
@@ -164,7 +164,7 @@ func (e *ProofEvent) open(records *tree.Segment) (v VerifiedEvent, err error) {
 	)
 	for i, name := range tree.FieldNames {
 		if field, present := e.Fields[name]; present {
-			if values[i], commitments[i], err = field.open(); err != nil {
+			if values[i], commitments[i], err = field.valueAndCommitment(); err != nil {
 				return v, fmt.Errorf("its %s %w", name, err)
 			}
 			if known++; values[i] == nil {
@@ -189,7 +189,7 @@ func (e *ProofEvent) open(records *tree.Segment) (v VerifiedEvent, err error) {
 	return v, nil
 }
 
-func (f *ProofField) open() (value []byte, commitment domain.Digest, err error) {
+func (f *ProofField) valueAndCommitment() (value []byte, commitment domain.Digest, err error) {
 	switch {
 	case len(f.Withheld) == len(commitment) && f.Text == nil && f.Base64 == nil && domain.Digest(f.Withheld) != commitment:
 		return nil, domain.Digest(f.Withheld), nil

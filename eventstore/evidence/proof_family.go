@@ -22,9 +22,9 @@ func rewritesOf(data []byte) ([]tree.Rewrite, error) {
 	return record.Rewrites, err
 }
 
-// records reads the proof's log.resealed events, which record the fields that erasures changed, and returns those
+// recordedRewrites reads the proof's log.resealed events, which record the fields that erasures changed, and returns those
 // changes as a segment. These events are verified like all others in the proof.
-func (p *Proof) records() (*tree.Segment, error) {
+func (p *Proof) recordedRewrites() (*tree.Segment, error) {
 	var all tree.Stored
 	for i := range p.Events {
 		if data := p.Events[i].Fields[tree.FieldNames[tree.Data]].Text; p.Events[i].Event.Kind == kindResealed && data != nil {

@@ -59,11 +59,11 @@ func TextReader(r io.Reader) io.Reader {
 // textReader converts UTF-16 to UTF-8. After a read error, it returns the text already decoded before it returns the
 // error.
 type textReader struct {
-	from  *bufio.Reader
-	order binary.ByteOrder
-	unit  [2]byte
-	text  []byte
-	err   error
+	from     *bufio.Reader
+	order    binary.ByteOrder
+	codeUnit [2]byte
+	text     []byte
+	err      error
 }
 
 func (t *textReader) Read(p []byte) (int, error) {
@@ -87,8 +87,8 @@ func (t *textReader) Read(p []byte) (int, error) {
 }
 
 func (t *textReader) next() rune {
-	_, t.err = io.ReadFull(t.from, t.unit[:])
-	return rune(t.order.Uint16(t.unit[:]))
+	_, t.err = io.ReadFull(t.from, t.codeUnit[:])
+	return rune(t.order.Uint16(t.codeUnit[:]))
 }
 
 // KeyPair is tls.LoadX509KeyPair for files that may have a byte order mark.

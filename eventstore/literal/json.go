@@ -10,9 +10,9 @@ import (
 	"unicode/utf8"
 )
 
-// expectations maps substrings of the JSON parser's errors to a description of the input that was expected. The first
+// expectedInputByError maps substrings of the JSON parser's errors to a description of the input that was expected. The first
 // match wins.
-var expectations = [][2]string{
+var expectedInputByError = [][2]string{
 	{"beginning of value", "a value"},
 	{"object key string", "a name in double quotes"},
 	{"key:value pair", "a comma or }"},
@@ -47,7 +47,7 @@ func JSONFault(data []byte) (line int, fault string) {
 		return line, fmt.Sprintf("it is nested too deeply in column %d", column)
 	}
 	fault = fmt.Sprintf("unexpected %q in column %d", string(found), column)
-	for _, x := range expectations {
+	for _, x := range expectedInputByError {
 		if strings.Contains(e.Error(), x[0]) {
 			return line, fault + "; expected " + x[1]
 		}

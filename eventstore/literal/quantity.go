@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// maxQuantity limits the length of a quantity's text, and thus the cost of exact arithmetic.
-const maxQuantity = 100
+// maxQuantityLength limits the length of a quantity's text, and thus the cost of exact arithmetic.
+const maxQuantityLength = 100
 
 const day = 24 * time.Hour
 
@@ -21,18 +21,18 @@ var (
 	iso8601           = regexp.MustCompile(`^P((?:\d+[WD])*)(?:T((?:[\d.]+[HMS])+))?$`)
 	digitCommaPattern = regexp.MustCompile(`\d,\d`)
 
-	durationUnits = units(map[string]time.Duration{
+	durationUnits = buildUnitTable(map[string]time.Duration{
 		"ns": time.Nanosecond, "us µs μs": time.Microsecond, "ms msec millisecond milliseconds": time.Millisecond,
 		"s sec secs second seconds": time.Second, "m min mins minute minutes": time.Minute, "h hr hrs hour hours": time.Hour,
 		"d day days": day, "w week weeks": 7 * day,
 	})
-	sizeUnits = units(map[string]int64{
+	sizeUnits = buildUnitTable(map[string]int64{
 		" b byte bytes": 1, "k kb": 1e3, "m mb": 1e6, "g gb": 1e9, "t tb": 1e12,
 		"ki kib": 1 << 10, "mi mib": 1 << 20, "gi gib": 1 << 30, "ti tib": 1 << 40,
 	})
 )
 
-func units[T ~int64](spellings map[string]T) map[string]int64 {
+func buildUnitTable[T ~int64](spellings map[string]T) map[string]int64 {
 	factors := map[string]int64{}
 	for names, factor := range spellings {
 		for name := range strings.SplitSeq(names, " ") {
@@ -46,8 +46,8 @@ func units[T ~int64](spellings map[string]T) map[string]int64 {
 func Duration(text string) (time.Duration, error) {
 	const want = "a duration such as 250ms, 5s or 1h30m"
 	rest := strings.TrimSpace(text)
-	if len(rest) > maxQuantity {
-		return 0, mismatch(want, text, "")
+	if len(rest) > maxQuantityLength {
+		return 0, invalidValueError(want, text, "")
 	}
 	if d, err := time.ParseDuration(rest); err == nil {
 		return d, nil
@@ -60,11 +60,11 @@ func Duration(text string) (time.Duration, error) {
 	for first := true; first || rest != ""; first = false {
 		m := termPattern.FindStringSubmatch(rest)
 		if m == nil {
-			return 0, mismatch(want, text, "")
+			return 0, invalidValueError(want, text, "")
 		}
 		factor := durationUnits[strings.ToLower(m[2])]
 		if factor == 0 || m[2] == "M" {
-			return 0, mismatch(want, text, unitFault(m[2]))
+			return 0, invalidValueError(want, text, invalidUnitReason(m[2]))
 		}
 		sum.Add(sum, scale(m[1], factor))
 		rest = rest[len(m[0]):]
@@ -73,12 +73,12 @@ func Duration(text string) (time.Duration, error) {
 		sum.Neg(sum)
 	}
 	if !sum.IsInt64() {
-		return 0, mismatch(want, text, "it is out of range")
+		return 0, invalidValueError(want, text, "it is out of range")
 	}
 	return time.Duration(sum.Int64()), nil
 }
 
-func unitFault(unit string) string {
+func invalidUnitReason(unit string) string {
 	switch strings.ToLower(unit) {
 	case "":
 		return "the unit is missing"
@@ -98,21 +98,21 @@ func Size(text string) (int64, error) {
 		return n, nil
 	}
 	trimmed := strings.TrimSpace(text)
-	if len(trimmed) > maxQuantity {
-		return 0, mismatch(want, text, "")
+	if len(trimmed) > maxQuantityLength {
+		return 0, invalidValueError(want, text, "")
 	}
 	m := termPattern.FindStringSubmatch(trimmed)
 	if m == nil || m[0] != trimmed {
-		return 0, mismatch(want, text, "")
+		return 0, invalidValueError(want, text, "")
 	}
 	factor := sizeUnits[strings.ToLower(m[2])]
 	switch n := scale(m[1], factor); {
 	case factor == 0:
-		return 0, mismatch(want, text, "the units are B, kB, MB, GB, TB, KiB, MiB, GiB and TiB")
+		return 0, invalidValueError(want, text, "the units are B, kB, MB, GB, TB, KiB, MiB, GiB and TiB")
 	case strings.Contains(m[1], ".") && (factor == 1 || n.Sign() == 0):
-		return 0, mismatch(want, text, "bytes have no fractions")
+		return 0, invalidValueError(want, text, "bytes have no fractions")
 	case !n.IsInt64():
-		return 0, mismatch(want, text, "it is out of range")
+		return 0, invalidValueError(want, text, "it is out of range")
 	default:
 		return n.Int64(), nil
 	}
@@ -130,14 +130,14 @@ var leadingZeros = regexp.MustCompile(`^([+-]?)0[0_]*(\d)`)
 // Int parses a whole number. Leading zeros do not make it octal; 1_000 and 0x10 are accepted.
 func Int(text string) (int64, error) {
 	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil && len(text) <= maxQuantity {
+	if err != nil && len(text) <= maxQuantityLength {
 		n, err = strconv.ParseInt(leadingZeros.ReplaceAllString(strings.TrimSpace(text), "$1$2"), 0, 64)
 	}
 	if errors.Is(err, strconv.ErrRange) {
-		return 0, mismatch("a whole number", text, "it is out of range")
+		return 0, invalidValueError("a whole number", text, "it is out of range")
 	}
 	if err != nil {
-		return 0, mismatch("a whole number", text, "")
+		return 0, invalidValueError("a whole number", text, "")
 	}
 	return n, nil
 }
@@ -146,13 +146,13 @@ func Int(text string) (int64, error) {
 func Float(text string) (float64, error) {
 	n, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
 	if err != nil || math.IsNaN(n) || math.IsInf(n, 0) {
-		return 0, mismatch("a number such as 20 or 0.5", text, "")
+		return 0, invalidValueError("a number such as 20 or 0.5", text, "")
 	}
 	return n, nil
 }
 
-func mismatch(want, text, cause string) error {
-	if len(text) <= maxQuantity && digitCommaPattern.MatchString(text) {
+func invalidValueError(want, text, cause string) error {
+	if len(text) <= maxQuantityLength && digitCommaPattern.MatchString(text) {
 		cause = "a comma could separate thousands or decimals"
 	}
 	if cause == "" {

@@ -20,15 +20,15 @@ func Time(text string, zone *time.Location) (time.Time, error) {
 	if t, err := time.Parse(time.RFC3339Nano, text); err == nil {
 		return t, nil
 	}
-	t, cause := shortTime(strings.ToUpper(strings.TrimSpace(text)), zone)
+	t, cause := parseShortTime(strings.ToUpper(strings.TrimSpace(text)), zone)
 	if cause != "" {
 		return t, fmt.Errorf("must be a time such as 2006-01-02T15:04:05Z or 2006-01-02, not %.100q: %s", text, cause)
 	}
 	return t, nil
 }
 
-func shortTime(text string, zone *time.Location) (t time.Time, cause string) {
-	if len(text) > maxQuantity {
+func parseShortTime(text string, zone *time.Location) (t time.Time, cause string) {
+	if len(text) > maxQuantityLength {
 		return t, "it is too long"
 	}
 	m := dateTime.FindStringSubmatch(text)
@@ -87,16 +87,16 @@ func inZone(wall time.Time, zone *time.Location, dateOnly bool) (t time.Time, ca
 }
 
 var (
-	zoneWord  = regexp.MustCompile(`[a-z]+`)
-	zoneWords = []string{"UTC", "GMT", "US", "of", "es", "au", "McMurdo", "DumontDUrville"} // words in zone names that are not in title case
+	zoneWord           = regexp.MustCompile(`[a-z]+`)
+	zoneCaseExceptions = []string{"UTC", "GMT", "US", "of", "es", "au", "McMurdo", "DumontDUrville"} // words in zone names that are not in title case
 )
 
 // Zone returns the IANA time zone with a name in any case, such as utc or america/new_york. "" is UTC.
 func Zone(name string) (*time.Location, error) {
 	bare := strings.ReplaceAll(strings.TrimSpace(name), " ", "_")
-	if len(bare) <= maxQuantity && !strings.EqualFold(bare, "Local") {
+	if len(bare) <= maxQuantityLength && !strings.EqualFold(bare, "Local") {
 		title := zoneWord.ReplaceAllStringFunc(strings.ToLower(bare), func(word string) string {
-			return Keyword(strings.ToUpper(word[:1])+word[1:], zoneWords...)
+			return Keyword(strings.ToUpper(word[:1])+word[1:], zoneCaseExceptions...)
 		})
 		for _, spelling := range []string{bare, title, strings.ToUpper(bare)} {
 			if zone, err := time.LoadLocation(spelling); err == nil {
@@ -104,5 +104,5 @@ func Zone(name string) (*time.Location, error) {
 			}
 		}
 	}
-	return nil, mismatch("the name of a time zone, such as Europe/Berlin or UTC", name, "")
+	return nil, invalidValueError("the name of a time zone, such as Europe/Berlin or UTC", name, "")
 }

@@ -16,7 +16,7 @@ func Bool(text string) (bool, error) {
 	case "false", "f", "no", "n", "off", "0":
 		return false, nil
 	default:
-		return false, mismatch("true or false", text, "")
+		return false, invalidValueError("true or false", text, "")
 	}
 }
 
@@ -38,14 +38,14 @@ func List(text string) (items []string) {
 	return items
 }
 
-var separators = strings.NewReplacer("-", "", "_", "", " ", "")
+var separatorRemover = strings.NewReplacer("-", "", "_", "", " ", "")
 
 // Keyword returns the choice that text spells, ignoring case and word separators: FIFO is fifo, and drop-oldest is
 // dropOldest. Other text is returned unchanged, for validation to refuse.
 func Keyword(text string, choices ...string) string {
-	bare := separators.Replace(text)
+	bare := separatorRemover.Replace(text)
 	for _, choice := range choices {
-		if strings.EqualFold(bare, separators.Replace(choice)) {
+		if strings.EqualFold(bare, separatorRemover.Replace(choice)) {
 			return choice
 		}
 	}

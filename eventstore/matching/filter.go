@@ -14,14 +14,14 @@ import (
 // Filter reports whether a message with this routing key and these headers is selected.
 type Filter func(routingKey string, headers []byte) bool
 
-// maxFilterHeaders is the maximum size of a filter's headers, in bytes.
-const maxFilterHeaders = 32 << 10
+// maxFilterHeaderBytes is the maximum size of a filter's headers, in bytes.
+const maxFilterHeaderBytes = 32 << 10
 
 // NewFilter compiles a filter of the kind that replication points have, with the rules of leat_core.checked_match. The
 // result is nil if it selects all messages. The error is an *eventstore.Error about the field match.
 func NewFilter(match *spec.Match) (Filter, error) {
 	m := spec.PointSettings{Match: match}.Complete().Match
-	if fault := faultOf(m); fault != "" {
+	if fault := invalidFilterReason(m); fault != "" {
 		e := eventstore.NewError(eventstore.InvalidField, "%s", fault)
 		e.Field = "match"
 		return nil, e
@@ -36,7 +36,7 @@ func NewFilter(match *spec.Match) (Filter, error) {
 	case "exact":
 		selects = func(key string) bool { return key == *m.Pattern }
 	default:
-		pattern, _ := eventstore.ParsePattern(*m.Pattern) // cannot fail: faultOf has parsed it
+		pattern, _ := eventstore.ParsePattern(*m.Pattern) // cannot fail: invalidFilterReason has parsed it
 		selects = pattern.Match
 	}
 	return func(key string, headers []byte) bool {
@@ -44,8 +44,8 @@ func NewFilter(match *spec.Match) (Filter, error) {
 	}, nil
 }
 
-// faultOf describes why a filter is invalid, or returns "". The filter's defaults must already be filled in.
-func faultOf(m *spec.Match) string {
+// invalidFilterReason describes why a filter is invalid, or returns "". The filter's defaults must already be filled in.
+func invalidFilterReason(m *spec.Match) string {
 	_, badPattern := eventstore.ParsePattern(*cmp.Or(m.Pattern, new("")))
 	switch {
 	case !slices.Contains([]string{"all", "exact", "topic", "headers"}, m.Type):
@@ -58,7 +58,7 @@ func faultOf(m *spec.Match) string {
 		return "has headers if its type is headers, and only then"
 	case badPattern != nil:
 		return "needs a pattern that is a string of at most 255 bytes"
-	case m.Headers != nil && (len(m.Headers) > maxFilterHeaders || !isStorableObject(m.Headers)):
+	case m.Headers != nil && (len(m.Headers) > maxFilterHeaderBytes || !isStorableObject(m.Headers)):
 		return "needs headers that are a JSON object of at most 32 KiB"
 	case m.Mode != "" && (m.Type != "headers" || m.Mode != "all" && m.Mode != "any"):
 		return "may have a mode, all or any, only with headers"

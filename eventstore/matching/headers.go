@@ -18,12 +18,12 @@ import (
 	"leat/eventstore/wire"
 )
 
-// keysHeader holds further routing keys, from AMQP's CC and BCC.
-const keysHeader = "amqp-keys"
+// amqpKeysHeader holds further routing keys, from AMQP's CC and BCC.
+const amqpKeysHeader = "amqp-keys"
 
-// valuesHeader names the header with alternative encodings of other headers' values, such as a byte array as text. AMQP
+// amqpValuesHeader names the header with alternative encodings of other headers' values, such as a byte array as text. AMQP
 // exchanges match on those encodings.
-const valuesHeader = "amqp-values"
+const amqpValuesHeader = "amqp-values"
 
 // Headers are the decoded headers of a message.
 type Headers struct {
@@ -35,18 +35,18 @@ type Headers struct {
 // ParseHeaders decodes headers, which must be empty or a valid JSON object. If needed is false (no Rule uses the
 // values), it skips decoding unless they may hold additional routing keys.
 func ParseHeaders(raw []byte, needed bool) Headers {
-	if !needed && !bytes.Contains(raw, []byte(keysHeader)) && !bytes.Contains(raw, []byte(`\u`)) {
+	if !needed && !bytes.Contains(raw, []byte(amqpKeysHeader)) && !bytes.Contains(raw, []byte(`\u`)) {
 		return Headers{}
 	}
 	values := decodeObject(raw)
-	return Headers{appendStrings(nil, values[keysHeader], 2), values}
+	return Headers{appendStrings(nil, values[amqpKeysHeader], 2), values}
 }
 
 // Rule selects messages by their headers.
 type Rule struct {
-	pairs  []pair
-	anyOne bool
-	amqp   bool
+	pairs    []pair
+	matchAny bool
+	amqp     bool
 }
 
 type pair struct {
@@ -56,7 +56,7 @@ type pair struct {
 
 // NewRule compiles a valid JSON object of names and values. With anyOne, one matching pair is enough.
 func NewRule(object []byte, anyOne bool) Rule {
-	r := Rule{anyOne: anyOne}
+	r := Rule{matchAny: anyOne}
 	for name, value := range decodeObject(object) {
 		r.pairs = append(r.pairs, pair{name, value})
 	}
@@ -73,14 +73,14 @@ func (r Rule) AMQP() Rule {
 // Matches reports whether the rule selects a message.
 func (r Rule) Matches(h Headers) bool {
 	for _, p := range r.pairs {
-		if r.has(h, p) == r.anyOne {
-			return r.anyOne
+		if r.matchesPair(h, p) == r.matchAny {
+			return r.matchAny
 		}
 	}
-	return !r.anyOne
+	return !r.matchAny
 }
 
-func (r Rule) has(h Headers, p pair) bool {
+func (r Rule) matchesPair(h Headers, p pair) bool {
 	value, ok := h.values[p.name]
 	switch {
 	case p.value == nil:
@@ -88,14 +88,14 @@ func (r Rule) has(h Headers, p pair) bool {
 	case !r.amqp:
 		return ok && contains(value, p.value)
 	}
-	others, _ := h.values[valuesHeader].(map[string]any)
+	others, _ := h.values[amqpValuesHeader].(map[string]any)
 	return reflect.DeepEqual(value, p.value) || reflect.DeepEqual(others[p.name], p.value) && isEncodingOf(others[p.name], value)
 }
 
 // inexactJSON matches the JSON form of a string that is not UTF-8, or of a very large or small float.
 var inexactJSON = regexp.MustCompile(`\x{FFFD}|^-?[0-9.]+e[+-]`)
 
-// isEncodingOf reports whether an entry of valuesHeader can be another encoding of a header's value. The entry is stale if
+// isEncodingOf reports whether an entry of amqpValuesHeader can be another encoding of a header's value. The entry is stale if
 // a correction, or a client that forwarded the message, changed only the header.
 func isEncodingOf(other, header any) bool {
 	shown, isText := header.(string)

@@ -17,11 +17,11 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// defaultApplication is the application_name of this release's sessions. It differs from earlierApplications, so that
+// defaultApplicationName is the application_name of this release's sessions. It differs from legacyApplicationNames, so that
 // leat_core.fence can refuse writes from outdated brokers.
-const defaultApplication = "leat/7"
+const defaultApplicationName = "leat/7"
 
-var earlierApplications = []string{"leat", "leat/3", "leat/4", "leat/5", "leat/6"}
+var legacyApplicationNames = []string{"leat", "leat/3", "leat/4", "leat/5", "leat/6"}
 
 // Config describes connections to one database. Change it only before the first connection.
 type Config struct {
@@ -29,16 +29,16 @@ type Config struct {
 	// settings.
 	Pool *pgxpool.Config
 
-	pins        settings
-	hasPoolSize bool                     // the URL has pool_max_conns
-	prepares    bool                     // the URL asks for named prepared statements, even through a pooler
-	preamble    atomic.Pointer[preamble] // nil until a pooler is detected
+	enforcedSettings    settings
+	hasPoolSize         bool                     // the URL has pool_max_conns
+	usesNamedStatements bool                     // the URL asks for named prepared statements, even through a pooler
+	poolerPreamble      atomic.Pointer[preamble] // nil until a pooler is detected
 
-	timeout timeout
-	probing sync.Mutex
+	probeTiming probeTiming
+	probeMu     sync.Mutex
 
 	needsPrimary bool     // connections must go to a primary
-	primaries    sync.Map // tracks the current primary for each list of hosts; see primaryOf
+	primaries    sync.Map // tracks the current primary for each list of hosts; see primaryTrackerFor
 }
 
 // Parse reads a URL or a keyword/value string, which may have the parameters of pgx and its pool. Of several hosts, it
@@ -59,24 +59,24 @@ func ParseStandby(url string) (*Config, error) {
 		return nil, fmt.Errorf("parse database URL: %w", redact(err))
 	}
 	pool, conn := c.Pool, &c.Pool.ConnConfig.Config
-	pool.MaxConns = max(pool.MaxConns, minPool)
+	pool.MaxConns = max(pool.MaxConns, minPoolSize)
 	if !c.hasPoolSize {
-		pool.MaxConns = max(pool.MaxConns, defaultPool)
+		pool.MaxConns = max(pool.MaxConns, defaultPoolSize)
 	}
 	// Connections that were opened together must not expire together: each new session has to plan the functions again.
 	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
 	// An idle connection that has gone silent must not block a caller without a deadline.
 	pool.PingTimeout = cmp.Or(pool.PingTimeout, defaultConnectTimeout)
 	pool.BeforeConnect = func(_ context.Context, config *pgx.ConnConfig) error {
-		c.adapt(config)
+		c.configureConnection(config)
 		return nil
 	}
 	Survive(conn)
-	c.pins = takeSettings(conn.RuntimeParams)
-	if name := conn.RuntimeParams["application_name"]; name == "" || slices.Contains(earlierApplications, name) {
-		conn.RuntimeParams["application_name"] = defaultApplication
+	c.enforcedSettings = extractSessionSettings(conn.RuntimeParams)
+	if name := conn.RuntimeParams["application_name"]; name == "" || slices.Contains(legacyApplicationNames, name) {
+		conn.RuntimeParams["application_name"] = defaultApplicationName
 	}
-	conn.AfterConnect = c.pin(direct)
+	conn.AfterConnect = c.enforceSettingsHook(sessionDirect)
 	return c, nil
 }
 
@@ -97,10 +97,10 @@ func parse(url string) (*Config, error) {
 		return nil, errMalformed
 	}
 	c := &Config{
-		hasPoolSize: raw.RuntimeParams["pool_max_conns"] != "",
-		prepares:    raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
+		hasPoolSize:         raw.RuntimeParams["pool_max_conns"] != "",
+		usesNamedStatements: raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
 
-		timeout: defaultTimeout,
+		probeTiming: defaultProbeTiming,
 	}
 	c.Pool, err = pgxpool.ParseConfig(url)
 	if err == nil && raw.RuntimeParams["pool_max_conn_lifetime"] == "" {
@@ -110,7 +110,7 @@ func parse(url string) (*Config, error) {
 }
 
 // Set adds or changes a PostgreSQL setting that is enforced on every connection. name is a lower-case constant.
-func (c *Config) Set(name, value string) { c.pins[name] = value }
+func (c *Config) Set(name, value string) { c.enforcedSettings[name] = value }
 
 // Connect opens a single connection with an application_name.
 func (c *Config) Connect(ctx context.Context, application string) (*pgx.Conn, error) {
@@ -122,8 +122,8 @@ func (c *Config) connect(ctx context.Context, application string, timeout time.D
 	for {
 		config := c.Pool.ConnConfig.Copy()
 		config.RuntimeParams["application_name"], config.ConnectTimeout = application, timeout
-		c.adapt(config)
-		if conn, err := pgx.ConnectConfig(ctx, config); !errors.Is(err, errPooler) {
+		c.configureConnection(config)
+		if conn, err := pgx.ConnectConfig(ctx, config); !errors.Is(err, errPoolerDetected) {
 			return conn, err
 		}
 	}
@@ -133,56 +133,56 @@ func (c *Config) connect(ctx context.Context, application string, timeout time.D
 func (c *Config) Replication(application string) *pgconn.Config {
 	config := c.Pool.ConnConfig.Config.Copy()
 	config.RuntimeParams["application_name"], config.RuntimeParams["replication"] = application, "database"
-	config.AfterConnect = c.pin(dedicated)
+	config.AfterConnect = c.enforceSettingsHook(sessionDedicated)
 	return config
 }
 
-// route says whether a connection has a server session to itself, or shares sessions through a pooler.
-type route int
+// sessionMode says whether a connection has a server session to itself, or shares sessions through a pooler.
+type sessionMode int
 
 const (
-	direct    route = iota // the connection has its own server session, unless a pooler is detected
-	dedicated              // the connection has its own server session, even through a proxy
-	shared                 // a pooler lends the connection a server session for each transaction
+	sessionDirect    sessionMode = iota // the connection has its own server session, unless a pooler is detected
+	sessionDedicated                    // the connection has its own server session, even through a proxy
+	sessionShared                       // a pooler lends the connection a server session for each transaction
 )
 
-var errPooler = errors.New("found a connection pooler; the next connection adapts to it")
+var errPoolerDetected = errors.New("found a connection pooler; the next connection adapts to it")
 
-func (c *Config) pin(way route) pgconn.AfterConnectFunc {
+func (c *Config) enforceSettingsHook(way sessionMode) pgconn.AfterConnectFunc {
 	return func(ctx context.Context, conn *pgconn.PgConn) error {
 		// Set a timeout, because the pool connects without a deadline. It is generous, because a busy pooler may queue
 		// the first query.
 		ctx, cancel := context.WithTimeout(ctx, max(c.Pool.ConnConfig.ConnectTimeout, IdleTimeout))
 		defer cancel()
-		pins, pooled, err := c.pins.resolve(ctx, conn)
+		pins, pooled, err := c.enforcedSettings.adaptToServer(ctx, conn)
 		switch {
 		case err != nil:
 			return err
-		case way == dedicated, way == direct && !pooled:
+		case way == sessionDedicated, way == sessionDirect && !pooled:
 			return conn.Exec(ctx, "set statement_timeout = 0; "+pins.join("set %s = %s", "; ")).Close()
 		}
-		if err := c.setPreamble(pins); err != nil || way == shared {
+		if err := c.setPreamble(pins); err != nil || way == sessionShared {
 			return err
 		}
-		return errPooler
+		return errPoolerDetected
 	}
 }
 
-// adapt configures a new connection for the pooler, if there is one, and enables the detection of silently dropped
+// configureConnection configures a new connection for the pooler, if there is one, and enables the detection of silently dropped
 // connections.
-func (c *Config) adapt(config *pgx.ConnConfig) {
-	pooled := c.preamble.Load() != nil
+func (c *Config) configureConnection(config *pgx.ConnConfig) {
+	pooled := c.poolerPreamble.Load() != nil
 	// Avoid pgx's exec mode, whose batches bypass Leat's connection wrapper, and avoid named prepared statements behind
 	// a pooler. The mode cache_describe has neither problem.
-	if pooled && !c.prepares || config.DefaultQueryExecMode == pgx.QueryExecModeExec {
+	if pooled && !c.usesNamedStatements || config.DefaultQueryExecMode == pgx.QueryExecModeExec {
 		config.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
 	}
 	if pooled {
-		config.AfterConnect = c.pin(shared)
+		config.AfterConnect = c.enforceSettingsHook(sessionShared)
 		config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
-			wire := newPooledWire(r, w, &c.preamble)
+			wire := newPreambleInjector(r, w, &c.poolerPreamble)
 			return pgproto3.NewFrontend(wire, wire)
 		}
 	}
-	c.watchSilence(&config.Config, pooled)
+	c.detectLostRequests(&config.Config, pooled)
 }

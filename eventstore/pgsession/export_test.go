@@ -3,5 +3,5 @@ package pgsession
 import "time"
 
 func (c *Config) SetTimeouts(probeEvery, blindFor time.Duration) {
-	c.timeout = timeout{probeEvery, blindFor}
+	c.probeTiming = probeTiming{probeEvery, blindFor}
 }

@@ -12,8 +12,8 @@ const (
 	// defaultConnectTimeout is the connect timeout per host, if the URL has no connect_timeout. The next host is tried after
 	// it.
 	defaultConnectTimeout = 5 * time.Second
-	// deadAfter is how long a host may be unresponsive before its connections are closed.
-	deadAfter = 10 * time.Second
+	// deadHostTimeout is how long a host may be unresponsive before its connections are closed.
+	deadHostTimeout = 10 * time.Second
 )
 
 // Survive configures connections to handle a server failover. All of a broker's connections use it.
@@ -27,8 +27,8 @@ func Survive(config *pgconn.Config) {
 	}
 	dialer := net.Dialer{
 		Timeout:         config.ConnectTimeout,
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: deadAfter / 4, Count: 3},
-		Control:         tcpUserTimeout(deadAfter),
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadHostTimeout / 2, Interval: deadHostTimeout / 4, Count: 3},
+		Control:         tcpUserTimeout(deadHostTimeout),
 	}
 	config.DialFunc = dialer.DialContext
 }

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	defaultPool = 16
-	minPool     = 2
+	defaultPoolSize = 16
+	minPoolSize     = 2
 
 	// BesidePool is how many connections a broker has besides its pool: for LISTEN, and for the write-ahead log.
 	BesidePool = 2
@@ -35,12 +35,12 @@ type Limit struct {
 	Free int32  // connections still available under this limit
 }
 
-const usedSQL = `-- pgsession.used
+const usedConnectionsSQL = `-- pgsession.used
 select count(*), count(*) filter (where a.usename = session_user), count(*) filter (where a.datname = current_database())
 from pg_catalog.pg_stat_activity a
 where a.usesysid is not null and a.datid is not null and a.pid <> pg_backend_pid()`
 
-const limitSQL = `-- pgsession.limit
+const connectionLimitSQL = `-- pgsession.limit
 select l.name, (l.most - l.used)::integer
 from pg_catalog.pg_roles r
 join pg_catalog.pg_database d on d.datname = current_database()
@@ -70,11 +70,11 @@ func (c *Config) Fit(ctx context.Context) (*Limit, error) {
 		return nil, err
 	}
 	var server, role, database int32 // connections in use; unknown if access to pg_stat_activity is revoked
-	if err := conn.QueryRow(ctx, usedSQL).Scan(&server, &role, &database); err != nil && !denied(err) {
+	if err := conn.QueryRow(ctx, usedConnectionsSQL).Scan(&server, &role, &database); err != nil && !isPermissionDenied(err) {
 		return nil, fmt.Errorf("count connections: %w", err)
 	}
 	var limit Limit
-	if err := conn.QueryRow(ctx, limitSQL, server, role, database).Scan(&limit.Name, &limit.Free); err != nil {
+	if err := conn.QueryRow(ctx, connectionLimitSQL, server, role, database).Scan(&limit.Name, &limit.Free); err != nil {
 		return nil, fmt.Errorf("read connection limits: %w", err)
 	}
 	room := limit.Free - BesidePool
@@ -84,12 +84,12 @@ func (c *Config) Fit(ctx context.Context) (*Limit, error) {
 	if room >= c.Pool.MaxConns {
 		return nil, nil
 	}
-	c.Pool.MaxConns = max(room, minPool)
+	c.Pool.MaxConns = max(room, minPoolSize)
 	c.Pool.MinConns, c.Pool.MinIdleConns = min(c.Pool.MinConns, c.Pool.MaxConns), min(c.Pool.MinIdleConns, c.Pool.MaxConns)
 	return &limit, nil
 }
 
-func denied(err error) bool {
+func isPermissionDenied(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Code == "42501" // insufficient privilege
 }

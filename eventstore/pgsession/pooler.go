@@ -34,7 +34,7 @@ func (c *Config) setPreamble(pins settings) (err error) {
 			}
 		}
 	}
-	c.preamble.Store(p)
+	c.poolerPreamble.Store(p)
 	return nil
 }
 
@@ -45,27 +45,27 @@ const headerSize = 5
 // other statements.
 var vacuum = regexp.MustCompile(`(?i)^(\s|--.*\n)*vacuum\b`)
 
-// pooledWire sits between pgx and a connection pooler. It prepends the statements that apply the session settings to
+// preambleInjector sits between pgx and a connection pooler. It prepends the statements that apply the session settings to
 // each request that begins a transaction, and hides their responses. pgx has no hook for this, and at this level no
 // caller of the pool can forget it.
 //
 // It relies on pgx to write whole requests, and to wait for ReadyForQuery before the next one.
-type pooledWire struct {
+type preambleInjector struct {
 	r        *bufio.Reader
 	w        io.Writer
 	preamble *atomic.Pointer[preamble]
 
-	idle        atomic.Bool  // the next request begins a transaction
-	pending     atomic.Int32 // injected setup statements that have not completed yet
-	unreadBytes int          // unread bytes of the current message
-	hidden      bool         // the current message responds to an injected statement, so pgx must not see it
+	idle              atomic.Bool  // the next request begins a transaction
+	pendingStatements atomic.Int32 // injected setup statements that have not completed yet
+	unreadBytes       int          // unread bytes of the current message
+	discardMessage    bool         // the current message responds to an injected statement, so pgx must not see it
 }
 
-func newPooledWire(r io.Reader, w io.Writer, p *atomic.Pointer[preamble]) *pooledWire {
-	return &pooledWire{r: bufio.NewReaderSize(r, 32<<10), w: w, preamble: p}
+func newPreambleInjector(r io.Reader, w io.Writer, p *atomic.Pointer[preamble]) *preambleInjector {
+	return &preambleInjector{r: bufio.NewReaderSize(r, 32<<10), w: w, preamble: p}
 }
 
-func (w *pooledWire) Write(request []byte) (int, error) {
+func (w *preambleInjector) Write(request []byte) (int, error) {
 	if !w.idle.Swap(false) {
 		return w.w.Write(request)
 	}
@@ -74,22 +74,22 @@ func (w *pooledWire) Write(request []byte) (int, error) {
 	case kind == 'Q' && !vacuum.Match(request[headerSize:]): // a Query message (simple protocol)
 		out = slices.Concat(request[:headerSize], []byte(p.simple), request[headerSize:])
 		binary.BigEndian.PutUint32(out[1:], binary.BigEndian.Uint32(request[1:])+uint32(len(p.simple)))
-		w.pending.Store(p.statements)
+		w.pendingStatements.Store(p.statements)
 	case kind == 'P', kind == 'B': // a Parse or Bind message (extended protocol)
 		out = slices.Concat(p.extended, request)
-		w.pending.Store(2)
+		w.pendingStatements.Store(2)
 	}
 	n, err := w.w.Write(out)
 	return min(n, len(request)), err
 }
 
 // Read can be resumed after a timeout.
-func (w *pooledWire) Read(into []byte) (n int, err error) {
+func (w *preambleInjector) Read(into []byte) (n int, err error) {
 	for err == nil {
 		switch {
 		case w.unreadBytes == 0:
-			err = w.next()
-		case w.hidden:
+			err = w.classifyNextMessage()
+		case w.discardMessage:
 			n, err = w.r.Discard(w.unreadBytes)
 			w.unreadBytes -= n
 		default:
@@ -101,25 +101,25 @@ func (w *pooledWire) Read(into []byte) (n int, err error) {
 	return 0, err
 }
 
-// next classifies the next message without consuming it.
-func (w *pooledWire) next() error {
+// classifyNextMessage classifies the next message without consuming it.
+func (w *preambleInjector) classifyNextMessage() error {
 	head, err := w.r.Peek(headerSize)
 	if err != nil {
 		return err
 	}
-	w.hidden = false
+	w.discardMessage = false
 	switch head[0] {
 	case 'Z': // ReadyForQuery; after an error, the server skips the remaining injected statements
 		if head, err = w.r.Peek(headerSize + 1); err != nil {
 			return err
 		}
-		w.pending.Store(0)
+		w.pendingStatements.Store(0)
 		w.idle.Store(head[headerSize] == 'I')
 	case '1', '2', 'D': // a ParseComplete, BindComplete or DataRow message
-		w.hidden = w.pending.Load() > 0
+		w.discardMessage = w.pendingStatements.Load() > 0
 	case 'C': // a CommandComplete message
-		if w.hidden = w.pending.Load() > 0; w.hidden {
-			w.pending.Add(-1)
+		if w.discardMessage = w.pendingStatements.Load() > 0; w.discardMessage {
+			w.pendingStatements.Add(-1)
 		}
 	}
 	w.unreadBytes = 1 + int(binary.BigEndian.Uint32(head[1:]))
@@ -129,10 +129,10 @@ func (w *pooledWire) next() error {
 // KeepsSession reports whether a connection of Connect keeps its session between transactions, as LISTEN requires. It
 // does through a proxy or a session pooler, but not through a transaction pooler.
 func (c *Config) KeepsSession(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	if c.preamble.Load() == nil {
+	if c.poolerPreamble.Load() == nil {
 		return true, nil
 	}
-	other, err := c.Connect(ctx, defaultApplication)
+	other, err := c.Connect(ctx, defaultApplicationName)
 	if err != nil {
 		return false, err
 	}

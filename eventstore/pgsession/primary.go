@@ -33,29 +33,29 @@ type serverAddress struct {
 	ip string // that the host resolved to; "" for a Unix socket
 }
 
-// primary follows the server that accepts writes. A hung server closes no connection, and its machine may still
+// primaryTracker follows the server that accepts writes. A hung server closes no connection, and its machine may still
 // acknowledge packets. So the only sign that it was replaced is a new connection that reaches another primary.
-type primary struct {
-	mu      sync.Mutex
-	started string        // the start time of the server, which identifies it
-	since   time.Time     // when a connection first reached the current primary
-	address serverAddress // host and address of the latest connection to the primary
-	links   []*link       // connections to the current primary and to earlier ones
+type primaryTracker struct {
+	mu              sync.Mutex
+	serverStartTime string         // the start time of the server, which identifies it
+	firstReachedAt  time.Time      // when a connection first reached the current primary
+	address         serverAddress  // host and address of the latest connection to the primary
+	conns           []*trackedConn // connections to the current primary and to earlier ones
 }
 
-// primaryOf returns the record that tracks the current primary among a connection's hosts. There is one per host list,
+// primaryTrackerFor returns the record that tracks the current primary among a connection's hosts. There is one per host list,
 // because copies of a pool's configuration share their Config but may have different hosts.
-func (c *Config) primaryOf(config *pgconn.Config) *primary {
-	known, _ := c.primaries.LoadOrStore(fmt.Sprint(endpoints(config), config.Database), &primary{})
-	return known.(*primary)
+func (c *Config) primaryTrackerFor(config *pgconn.Config) *primaryTracker {
+	known, _ := c.primaries.LoadOrStore(fmt.Sprint(endpoints(config), config.Database), &primaryTracker{})
+	return known.(*primaryTracker)
 }
 
-// link is one connection with its sockets, which include those of its cancel requests.
-type link struct {
-	began        time.Time
-	closeSockets context.CancelFunc // closes the sockets, and refuses new ones
-	replaced     atomic.Bool        // the connection was closed because another server has become the primary
-	open         atomic.Bool        // the connection is established, and the fields below no longer change
+// trackedConn is one connection with its sockets, which include those of its cancel requests.
+type trackedConn struct {
+	began          time.Time
+	closeSockets   context.CancelFunc // closes the sockets, and refuses new ones
+	primaryChanged atomic.Bool        // the connection was closed because another server has become the primary
+	open           atomic.Bool        // the connection is established, and the fields below no longer change
 
 	address serverAddress
 	session session
@@ -63,14 +63,14 @@ type link struct {
 }
 
 // followPrimary makes a new connection try the last known primary first, and records which server it reaches.
-func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func(*pgconn.PgConn, session)) {
+func (c *Config) followPrimary(config *pgconn.Config) (l *trackedConn, established func(*pgconn.PgConn, session)) {
 	alive, sever := context.WithCancel(context.Background())
-	l = &link{began: time.Now(), closeSockets: sever}
-	known, hosts := c.primaryOf(config), endpoints(config)
+	l = &trackedConn{began: time.Now(), closeSockets: sever}
+	known, hosts := c.primaryTrackerFor(config), endpoints(config)
 	var last serverAddress
 	if c.needsPrimary { // only writers try the last primary first; replica connections keep the URL's order
 		last = known.lastAddress()
-		tryFirst(config, last.endpoint)
+		preferEndpoint(config, last.endpoint)
 	}
 	resolved := map[string][]string{}
 	lookup, dial, timeout := config.LookupFunc, config.DialFunc, config.ConnectTimeout
@@ -84,11 +84,11 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		switch {
 		case alive.Err() != nil:
-			return nil, errReplaced
+			return nil, errPrimaryChanged
 		case !l.open.Load():
 			l.address = serverAddressOf(address, hosts, resolved)
 		case len(hosts) > 1:
-			time.AfterFunc(defaultConnectTimeout, func() { c.checkCancel(l) })
+			time.AfterFunc(defaultConnectTimeout, func() { c.probeAfterHungCancel(l) })
 		}
 		conn, err := dial(ctx, network, address)
 		if err == nil {
@@ -105,17 +105,17 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 	}
 }
 
-// checkCancel looks for a new primary if a cancel request got no response. Requests with short deadlines, such as the
+// probeAfterHungCancel looks for a new primary if a cancel request got no response. Requests with short deadlines, such as the
 // pool's pings, need this: they end before the regular check for a hung server would start.
-func (c *Config) checkCancel(l *link) {
-	if l.isClosed() || !c.probing.TryLock() {
+func (c *Config) probeAfterHungCancel(l *trackedConn) {
+	if l.isClosed() || !c.probeMu.TryLock() {
 		return
 	}
-	defer c.probing.Unlock()
+	defer c.probeMu.Unlock()
 	c.probe(l.session)
 }
 
-func (l *link) isClosed() bool {
+func (l *trackedConn) isClosed() bool {
 	select {
 	case <-l.closed:
 		return true
@@ -124,29 +124,29 @@ func (l *link) isClosed() bool {
 	}
 }
 
-func (p *primary) lastAddress() serverAddress {
+func (p *primaryTracker) lastAddress() serverAddress {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.address
 }
 
 // noteConnected notes a new connection to a primary, and severs those to the primaries before it.
-func (p *primary) noteConnected(l *link) {
+func (p *primaryTracker) noteConnected(l *trackedConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.links = append(slices.DeleteFunc(p.links, (*link).isClosed), l)
-	if l.session.started != p.started {
-		if l.began.Before(p.since) {
+	p.conns = append(slices.DeleteFunc(p.conns, (*trackedConn).isClosed), l)
+	if l.session.serverStartTime != p.serverStartTime {
+		if l.began.Before(p.firstReachedAt) {
 			return // this connection began before the last failover, so its server may be the old primary
 		}
-		p.started, p.since = l.session.started, time.Now()
+		p.serverStartTime, p.firstReachedAt = l.session.serverStartTime, time.Now()
 	}
 	p.address = l.address
-	for _, old := range p.links {
+	for _, old := range p.conns {
 		// Close connections to an earlier primary, except those through the pooler that just reached the new one: it
 		// reroutes its existing clients too.
-		if old.session.started != p.started && (old.session.pid != nil || old.address != p.address) {
-			old.replaced.Store(true)
+		if old.session.serverStartTime != p.serverStartTime && (old.session.pid != nil || old.address != p.address) {
+			old.primaryChanged.Store(true)
 			old.closeSockets()
 		}
 	}
@@ -167,8 +167,8 @@ func serverAddressOf(address string, hosts []endpoint, resolved map[string][]str
 	return serverAddress{}
 }
 
-// tryFirst moves a host to the front of a configuration.
-func tryFirst(config *pgconn.Config, first endpoint) {
+// preferEndpoint moves a host to the front of a configuration.
+func preferEndpoint(config *pgconn.Config, first endpoint) {
 	all := append([]*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}}, config.Fallbacks...)
 	all = moveToFront(all, func(f *pgconn.FallbackConfig) bool { return first == endpoint{f.Host, f.Port} })
 	config.Host, config.Port, config.TLSConfig, config.Fallbacks = all[0].Host, all[0].Port, all[0].TLSConfig, all[1:]

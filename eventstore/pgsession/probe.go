@@ -11,19 +11,19 @@ import (
 
 // session identifies the server's end of a connection, as far as that is known.
 type session struct {
-	pid     *int64 // nil behind a pooler, where any session of the login may serve a request
-	standby bool   // the server is a standby, so a probe to the same address may reach a different one
-	started string // when the server started
+	pid             *int64 // nil behind a pooler, where any session of the login may serve a request
+	standby         bool   // the server is a standby, so a probe to the same address may reach a different one
+	serverStartTime string // when the server started
 }
 
 const (
-	serverStart = `extract(epoch from pg_postmaster_start_time())::text`
-	startedKey  = "leat.serverStart"
+	serverStartExpr = `extract(epoch from pg_postmaster_start_time())::text`
+	serverStartKey  = "leat.serverStart"
 )
 
 func sessionOf(conn *pgconn.PgConn, pooled bool) session {
 	s := session{standby: conn.ParameterStatus("in_hot_standby") == "on"}
-	s.started, _ = conn.CustomData()[startedKey].(string)
+	s.serverStartTime, _ = conn.CustomData()[serverStartKey].(string)
 	if !pooled {
 		s.pid = new(int64(conn.PID()))
 	}
@@ -34,15 +34,15 @@ func sessionOf(conn *pgconn.PgConn, pooled bool) session {
 type probeResult int
 
 const (
-	unknown   probeResult = iota // the probe failed, or reached another server
-	working                      // the server may still be working on the request
-	abandoned                    // the session is gone, or is waiting for the client
+	probeInconclusive probeResult = iota // the probe failed, or reached another server
+	probeWorking                         // the server may still be working on the request
+	probeAbandoned                       // the session is gone, or is waiting for the client
 )
 
 // The probe reads only sessions of its own login, which works even if access to pg_stat_activity is revoked. Behind a
 // pooler, the request's session is unknown, but it must be one that has been active for a while.
-const workingSQL = `-- pgsession.working
-select case when $2 then ` + serverStart + ` = $3 and $1::bigint is not null else not pg_is_in_recovery() end, exists (
+const sessionActivitySQL = `-- pgsession.working
+select case when $2 then ` + serverStartExpr + ` = $3 and $1::bigint is not null else not pg_is_in_recovery() end, exists (
     select from pg_catalog.pg_stat_get_activity(null) a
     where a.usesysid = (select r.oid from pg_catalog.pg_roles r where r.rolname = session_user)
       and a.wait_event_type is distinct from 'Client'
@@ -57,7 +57,7 @@ func (c *Config) probe(s session) probeResult {
 	// Each host has its own timeout, so that one which hangs does not use up the time of the others.
 	conn, err := c.connect(context.Background(), "leat probe", min(cmp.Or(c.Pool.ConnConfig.ConnectTimeout, defaultConnectTimeout), defaultConnectTimeout))
 	if err != nil {
-		return unknown
+		return probeInconclusive
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), defaultConnectTimeout)
 	defer cancel()
@@ -67,35 +67,35 @@ func (c *Config) probe(s session) probeResult {
 		sameServer, atWork bool
 	)
 	batch.Queue(`select set_config('role', 'none', true)`) // revert to the login role, since another role cannot see the login's wait events
-	batch.Queue(workingSQL, s.pid, s.standby, s.started, c.timeout.probeEvery/2).QueryRow(func(row pgx.Row) error {
+	batch.Queue(sessionActivitySQL, s.pid, s.standby, s.serverStartTime, c.probeTiming.probeEvery/2).QueryRow(func(row pgx.Row) error {
 		return row.Scan(&sameServer, &atWork)
 	})
 	switch err := conn.SendBatch(ctx, &batch).Close(); {
 	case err != nil || !sameServer:
-		return unknown
+		return probeInconclusive
 	case atWork:
-		return working
+		return probeWorking
 	default:
-		return abandoned
+		return probeAbandoned
 	}
 }
 
-// timeout holds the intervals and limits for detecting a lost response.
-type timeout struct {
+// probeTiming holds the intervals and limits for detecting a lost response.
+type probeTiming struct {
 	probeEvery        time.Duration
 	inconclusiveLimit time.Duration // how long to wait if all probes are inconclusive
 }
 
-var defaultTimeout = timeout{probeEvery: 10 * time.Second, inconclusiveLimit: 10 * time.Minute}
+var defaultProbeTiming = probeTiming{probeEvery: 10 * time.Second, inconclusiveLimit: 10 * time.Minute}
 
 // These bound the estimated upload time of a request, during which it is not considered lost. A request may sit in
 // kernel and proxy buffers long after it was written, and meanwhile its server session waits for the client, just as if
 // the request had been lost.
 const (
 	minUploadBytesPerSecond = 32 << 10 // bytes per second
-	maxBuffered             = 16 << 20
+	maxBufferedBytes        = 16 << 20
 )
 
 func uploadTime(bytes int64) time.Duration {
-	return time.Duration(min(bytes, maxBuffered)) * time.Second / minUploadBytesPerSecond
+	return time.Duration(min(bytes, maxBufferedBytes)) * time.Second / minUploadBytesPerSecond
 }

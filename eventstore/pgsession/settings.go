@@ -61,8 +61,8 @@ var tunableSettings = settings{
 	"random_page_cost": "1.1",
 }
 
-// takeSettings returns the session settings to enforce, and removes them from the startup parameters.
-func takeSettings(params map[string]string) settings {
+// extractSessionSettings returns the session settings to enforce, and removes them from the startup parameters.
+func extractSessionSettings(params map[string]string) settings {
 	pins := maps.Clone(requiredSettings)
 	maps.Copy(pins, tunableSettings)
 	for spelled, value := range params {
@@ -91,23 +91,23 @@ func (s settings) join(format, separator string) string {
 // outside a transaction block.
 const readCommitted = `set transaction_isolation = 'read committed'`
 
-// durability selects the configured synchronous_commit, raising off to on. It reads reset_val, which ignores what the
+// synchronousCommitExpr selects the configured synchronous_commit, raising off to on. It reads reset_val, which ignores what the
 // session has set.
-const durability = `coalesce(nullif(s.reset_val, 'off'), 'on')
+const synchronousCommitExpr = `coalesce(nullif(s.reset_val, 'off'), 'on')
 from pg_catalog.pg_settings s
 where s.name = 'synchronous_commit'`
 
-// inspection reads a new session's identity and settings. It switches to read committed first, because a standby
+// inspectSessionSQL reads a new session's identity and settings. It switches to read committed first, because a standby
 // refuses queries if the default is serializable.
-const inspection = `-- pgsession.inspect
+const inspectSessionSQL = `-- pgsession.inspect
 set local statement_timeout = 0; ` + readCommitted + `;
 select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'),
-    ` + serverStart + `, ` + durability
+    ` + serverStartExpr + `, ` + synchronousCommitExpr
 
-// resolve adapts the session settings to the connection's server, and reports whether the connection goes through a
+// adaptToServer adapts the session settings to the connection's server, and reports whether the connection goes through a
 // pooler. It stores the server's start time in the connection's CustomData, where sessionOf reads it.
-func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled bool, err error) {
-	results, err := conn.Exec(ctx, inspection).ReadAll()
+func (s settings) adaptToServer(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled bool, err error) {
+	results, err := conn.Exec(ctx, inspectSessionSQL).ReadAll()
 	if err != nil {
 		return nil, false, fmt.Errorf("read session settings: %w", err)
 	}
@@ -115,7 +115,7 @@ func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settin
 		return nil, false, fmt.Errorf("read session settings: unexpected response from server version %q", conn.ParameterStatus("server_version"))
 	}
 	row := results[2].Rows[0]
-	conn.CustomData()[startedKey] = string(row[3])
+	conn.CustomData()[serverStartKey] = string(row[3])
 	pins = settings{"synchronous_commit": string(row[4])}
 	maps.Copy(pins, s)
 	if row[1] == nil { // transaction_timeout does not exist before PostgreSQL 17
@@ -130,7 +130,7 @@ func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settin
 }
 
 const durabilitySQL = `-- pgsession.durability
-select s.setting, ` + durability
+select s.setting, ` + synchronousCommitExpr
 
 // FollowDurability returns a periodic task that renews the pool's connections after a configuration reload has changed
 // synchronous_commit. Each connection fixes that setting when it opens, so it would otherwise ignore a stricter value

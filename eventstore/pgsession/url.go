@@ -10,12 +10,12 @@ import (
 )
 
 var (
-	// ownScheme also matches the spellings of JDBC and SQLAlchemy.
-	ownScheme   = regexp.MustCompile(`(?i)^(jdbc:)?postgres(ql)?(\+\w+)?://`)
-	keywordForm = regexp.MustCompile(`^([\w.]+\s*=|$)`)
-	settingName = regexp.MustCompile(`^[A-Za-z_][\w.]*$`)
-	credentials = regexp.MustCompile(`(?i)://|(password|pwd)\s*=`)
-	quotation   = regexp.MustCompile(`(?s)".*"`)
+	// postgresSchemePattern also matches the spellings of JDBC and SQLAlchemy.
+	postgresSchemePattern = regexp.MustCompile(`(?i)^(jdbc:)?postgres(ql)?(\+\w+)?://`)
+	keywordDSNPattern     = regexp.MustCompile(`^([\w.]+\s*=|$)`)
+	settingName           = regexp.MustCompile(`^[A-Za-z_][\w.]*$`)
+	credentials           = regexp.MustCompile(`(?i)://|(password|pwd)\s*=`)
+	quotedTextPattern     = regexp.MustCompile(`(?s)".*"`)
 
 	errMalformed = errors.New("expected postgres://user:password@host:port/database with special characters " +
 		"percent-encoded, or keyword=value pairs separated by spaces")
@@ -24,10 +24,10 @@ var (
 // normalize returns a connection string in the spelling that pgx understands.
 func normalize(url string) (string, error) {
 	url = strings.TrimSpace(url)
-	if keywordForm.MatchString(url) {
+	if keywordDSNPattern.MatchString(url) {
 		return url, nil
 	}
-	scheme := ownScheme.FindString(url)
+	scheme := postgresSchemePattern.FindString(url)
 	if scheme == "" {
 		return "", errMalformed
 	}
@@ -65,7 +65,7 @@ func redact(err error) error {
 	}
 	bare := *parse
 	bare.ConnString = ""
-	text := quotation.ReplaceAllString(strings.TrimPrefix(bare.Error(), "cannot parse ``: "), "…")
+	text := quotedTextPattern.ReplaceAllString(strings.TrimPrefix(bare.Error(), "cannot parse ``: "), "…")
 	if credentials.MatchString(text) {
 		return errMalformed
 	}

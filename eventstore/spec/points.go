@@ -18,17 +18,17 @@ type PointSettings struct {
 	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts"`
 }
 
-// pointAttempts and pointRetry are the defaults of leat_core.failure_policy.
-const pointAttempts = 5
+// defaultPointAttempts and defaultPointRetry are the defaults of leat_core.failure_policy.
+const defaultPointAttempts = 5
 
-var pointRetry = Retry{Strategy: "exponential", BaseDelay: Duration(time.Second), MaxDelay: Duration(30 * time.Second), Jitter: 0.2}
+var defaultPointRetry = Retry{Strategy: "exponential", BaseDelay: Duration(time.Second), MaxDelay: Duration(30 * time.Second), Jitter: 0.2}
 
 // Name returns the point's name as shown in a plan of configuration changes.
 func (s PointSettings) Name() string { return fmt.Sprintf("%s %q", s.Stream, s.Point) }
 
 // Complete fills in the defaults of the filter and of the failure policy.
 func (s PointSettings) Complete() PointSettings {
-	match, retry, usual := *cmp.Or(s.Match, &Match{}), *cmp.Or(s.Retry, &RetryPatch{}), pointRetry
+	match, retry, usual := *cmp.Or(s.Match, &Match{}), *cmp.Or(s.Retry, &RetryPatch{}), defaultPointRetry
 	switch {
 	case match.Headers != nil && string(match.Headers) != "null":
 		match.Type, match.Mode = cmp.Or(match.Type, "headers"), cmp.Or(match.Mode, "all")
@@ -37,7 +37,7 @@ func (s PointSettings) Complete() PointSettings {
 	default:
 		match.Type, match.Headers = cmp.Or(match.Type, "all"), nil
 	}
-	s.Match, s.MaxAttempts = &match, cmp.Or(s.MaxAttempts, pointAttempts)
+	s.Match, s.MaxAttempts = &match, cmp.Or(s.MaxAttempts, defaultPointAttempts)
 	s.Retry = &RetryPatch{
 		Strategy: cmp.Or(retry.Strategy, &usual.Strategy), Jitter: cmp.Or(retry.Jitter, &usual.Jitter),
 		BaseDelay: cmp.Or(retry.BaseDelay, &usual.BaseDelay), MaxDelay: cmp.Or(retry.MaxDelay, &usual.MaxDelay),
@@ -47,10 +47,10 @@ func (s PointSettings) Complete() PointSettings {
 
 // WithPolicy returns a copy of s with the given failure policy, omitting values that equal the defaults.
 func (s PointSettings) WithPolicy(maxAttempts int, parkIn string, retry Retry) PointSettings {
-	if s.ParkIn = parkIn; maxAttempts != pointAttempts {
+	if s.ParkIn = parkIn; maxAttempts != defaultPointAttempts {
 		s.MaxAttempts = maxAttempts
 	}
-	if retry != pointRetry {
+	if retry != defaultPointRetry {
 		s.Retry = &RetryPatch{Strategy: &retry.Strategy, BaseDelay: &retry.BaseDelay, MaxDelay: &retry.MaxDelay, Jitter: &retry.Jitter}
 	}
 	return s

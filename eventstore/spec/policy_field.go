@@ -31,8 +31,8 @@ func PolicyFields() []PolicyField {
 }
 
 var (
-	wordStart     = regexp.MustCompile(`\.|([A-Z])`)
-	statedDefault = regexp.MustCompile(`; default ([^\s:;]+)(:?)`)
+	wordStart         = regexp.MustCompile(`\.|([A-Z])`)
+	docDefaultPattern = regexp.MustCompile(`; default ([^\s:;]+)(:?)`)
 )
 
 func policyFields(t reflect.Type, group PolicyField) (fields []PolicyField) {
@@ -61,7 +61,7 @@ func policyFields(t reflect.Type, group PolicyField) (fields []PolicyField) {
 // splitDefault splits a field's description into its text and its default value. For "default 0s: never", the text
 // keeps "0s: never".
 func splitDefault(doc string) (rest, value string) {
-	m := statedDefault.FindStringSubmatch(doc)
+	m := docDefaultPattern.FindStringSubmatch(doc)
 	switch {
 	case m == nil:
 		return doc, ""
@@ -92,10 +92,10 @@ func (p PolicyPatch) Without(defaults PolicyPatch) PolicyPatch {
 
 func (p PolicyPatch) combine(q PolicyPatch, each func(own, other reflect.Value)) PolicyPatch {
 	own, other := reflect.ValueOf(&p).Elem(), reflect.ValueOf(q)
-	for _, field := range sharedFields() {
+	for _, field := range cachedPolicyFields() {
 		each(own.FieldByIndex(field.Index), other.FieldByIndex(field.Index))
 	}
 	return p
 }
 
-var sharedFields = sync.OnceValue(PolicyFields)
+var cachedPolicyFields = sync.OnceValue(PolicyFields)

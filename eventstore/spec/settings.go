@@ -23,14 +23,14 @@ import (
 // Settings are the values of a declaration in JSON, by their paths, such as policy.retry.jitter.
 type Settings map[string]string
 
-// asStored writes durations with the precision of the database.
-var asStored = jsonv2.JoinOptions(jsonv1.DefaultOptionsV1(), jsonv2.WithMarshalers(jsonv2.MarshalToFunc(func(to *jsontext.Encoder, d Duration) error {
+// storedJSONOptions writes durations with the precision of the database.
+var storedJSONOptions = jsonv2.JoinOptions(jsonv1.DefaultOptionsV1(), jsonv2.WithMarshalers(jsonv2.MarshalToFunc(func(to *jsontext.Encoder, d Duration) error {
 	return to.WriteToken(jsontext.String(time.Duration(d).Round(time.Microsecond).String()))
 })))
 
 // SettingsOf flattens a declaration into a map from JSON paths to values. It panics if v cannot be encoded as JSON.
 func SettingsOf(v any) Settings {
-	text, err := jsonv2.Marshal(v, asStored)
+	text, err := jsonv2.Marshal(v, storedJSONOptions)
 	if err != nil {
 		panic(fmt.Errorf("read the settings of %T: %w", v, err))
 	}
@@ -42,7 +42,7 @@ func SettingsOf(v any) Settings {
 func (s Settings) add(path string, value json.RawMessage) {
 	var members map[string]json.RawMessage
 	if value[0] != '{' || json.Unmarshal(value, &members) != nil {
-		s[path] = canonical(value)
+		s[path] = canonicalJSON(value)
 	}
 	for name, member := range members {
 		s.add(strings.TrimPrefix(path+"."+name, "."), member)
@@ -65,24 +65,24 @@ func (s Settings) Until(to Settings) (changes []SettingChange) {
 	return changes
 }
 
-// canonical returns JSON without white space, and with the members of objects in order.
-func canonical(value []byte) string {
+// canonicalJSON returns JSON without white space, and with the members of objects in order.
+func canonicalJSON(value []byte) string {
 	v := jsontext.Value(value).Clone()
 	_ = v.Canonicalize(jsontext.CanonicalizeRawInts(false), jsontext.CanonicalizeRawFloats(false)) // invalid JSON is left unchanged
-	if !bytes.ContainsAny(v, "eE-") || len(v) > maxExpanded {
+	if !bytes.ContainsAny(v, "eE-") || len(v) > maxExpandedJSONBytes {
 		return string(v)
 	}
-	return stringOrNumber.ReplaceAllStringFunc(string(v), storedNumber)
+	return stringOrNumber.ReplaceAllStringFunc(string(v), formatJSONBNumber)
 }
 
-// maxExpanded is the longest JSON in which numbers such as 1e9 are written out in full, which could multiply its size.
+// maxExpandedJSONBytes is the longest JSON in which numbers such as 1e9 are written out in full, which could multiply its size.
 // It equals the maximum size of message headers.
-const maxExpanded = 32 << 10
+const maxExpandedJSONBytes = 32 << 10
 
 var stringOrNumber = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?[\d.]+(?:[eE][+-]?\d+)?`)
 
-// storedNumber writes a number as jsonb returns it: without an exponent, and without the sign of a zero.
-func storedNumber(token string) string {
+// formatJSONBNumber writes a number as jsonb returns it: without an exponent, and without the sign of a zero.
+func formatJSONBNumber(token string) string {
 	const most = 400 // maximum number of digits, and maximum exponent
 	if token[0] == '"' || len(token) > most {
 		return token
@@ -108,7 +108,7 @@ func (s ScheduleSpec) Settings() Settings {
 	if s.Payload == nil && wire.NewContent(s.PayloadBase64, ContentJSON, nil).Payload != nil { // the database does not record whether Payload or PayloadBase64 was used
 		s.Payload, s.PayloadBase64 = s.PayloadBase64, nil
 	}
-	payload, headers := canonical(s.Payload), canonical(s.Headers)
+	payload, headers := canonicalJSON(s.Payload), canonicalJSON(s.Headers)
 	if headers == "null" || headers == "{}" {
 		headers = ""
 	}
@@ -136,7 +136,7 @@ func (s LinkSpec) Name() string {
 	if m.Pattern != nil {
 		name += fmt.Sprintf(" %q", *m.Pattern)
 	}
-	if headers := canonical(m.Headers); headers != "" && headers != "null" {
+	if headers := canonicalJSON(m.Headers); headers != "" && headers != "null" {
 		name += " " + cmp.Or(m.Mode, "all") + " " + headers
 	}
 	return name

@@ -33,7 +33,7 @@ func (s VHostSpec) Settings() Settings {
 	all := Settings{}
 	set := func(path string, value any) {
 		text, _ := json.Marshal(value) // cannot fail: the value was decoded from JSON
-		all[path] = canonical(text)
+		all[path] = canonicalJSON(text)
 	}
 	set("defaultQueueType", cmp.Or(s.DefaultQueueType, "classic"))
 	for user, p := range s.Permissions {

@@ -10,14 +10,14 @@ import (
 	"leat/eventstore"
 )
 
-// One range scan reads the original messages of copies if their positions span less than denseFactor times their
-// number. It has to be planned, which pays only from minDense messages on.
-const denseFactor, minDense = 4, 128
+// One range scan reads the original messages of copies if their positions span less than rangeScanSpanFactor times their
+// number. It has to be planned, which pays only from minRangeScanMessages messages on.
+const rangeScanSpanFactor, minRangeScanMessages = 4, 128
 
-// contentHead and contentTail are the SQL shared by contentSQL and denseSQL. They join message copies (u) with their
+// contentQueryPrefix and contentQuerySuffix are the SQL shared by contentSQL and contentByRangeSQL. They join message copies (u) with their
 // originals (e), up to the page's size limit. A copy's headers override those of the original.
 const (
-	contentHead = `
+	contentQueryPrefix = `
 select q.n,
        q.content_type,
        q.headers,
@@ -31,7 +31,7 @@ from (
            e.causes,
            sum(octet_length(e.payload) + coalesce(pg_column_size(e.headers), 0))
                over (order by u.n rows between unbounded preceding and 1 preceding) as before`
-	contentTail = `
+	contentQuerySuffix = `
 ) q
 where coalesce(q.before, 0) < $3
 order by q.n`
@@ -39,12 +39,12 @@ order by q.n`
 
 // contentSQL finds each original message by the primary key. The subquery hides the array's length from the planner,
 // which would otherwise prefer a new plan for each short page.
-const contentSQL = `-- streamlog.content` + contentHead + `
+const contentSQL = `-- streamlog.content` + contentQueryPrefix + `
     from rows from (unnest((select $2::text[])), leat_core.contents_at($1::bigint[])) with ordinality u (overlay, at, channel_id, content_type, headers, payload, causes, n)
     cross join lateral (select u.*) e
-    where u.at is not null` + contentTail
+    where u.at is not null` + contentQuerySuffix
 
-// denseSQL is contentSQL for original messages that are close together, as after one
+// contentByRangeSQL is contentSQL for original messages that are close together, as after one
 // publish. It reads them as a range.
 //
 //	Hash Join
@@ -58,23 +58,23 @@ const contentSQL = `-- streamlog.content` + contentHead + `
 // PostgreSQL plans the statement each time, because the positions exclude the other
 // partitions. The statement casts each header separately: the planner would evaluate a cast
 // of the whole array, which took a second for 10,000 headers.
-const denseSQL = `-- streamlog.dense` + contentHead + `
+const contentByRangeSQL = `-- streamlog.dense` + contentQueryPrefix + `
     from unnest($1::bigint[], $2::text[]) with ordinality u (origin, overlay, n)
     join (select *, data -> 'causedBy' as causes from leat.events) e on e.position = u.origin
     where e.position >= $4
-      and e.position <= $5` + contentTail
+      and e.position <= $5` + contentQuerySuffix
 
 // fetchContent loads the payloads and headers of the page's message copies from their originals. If that reaches the
 // size limit, it truncates the page before the first copy that was not loaded.
-func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
-	origins := make([]int64, len(b.copies))
-	overlays := make([]*string, len(b.copies))
-	for i, c := range b.copies {
-		origins[i], overlays[i] = int64(b.page.Messages[c.index].OriginMessageID), c.overlay
+func (b *pageBuilder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
+	origins := make([]int64, len(b.pendingCopies))
+	overlays := make([]*string, len(b.pendingCopies))
+	for i, c := range b.pendingCopies {
+		origins[i], overlays[i] = int64(b.page.Messages[c.index].OriginMessageID), c.headerOverlay
 	}
-	sql, args := contentSQL, []any{origins, overlays, b.bytes}
-	if low, high := slices.Min(origins), slices.Max(origins); len(origins) >= minDense && high-low < denseFactor*int64(len(origins)) {
-		sql, args = denseSQL, []any{pgx.QueryExecModeCacheDescribe, origins, overlays, b.bytes, low, high}
+	sql, args := contentSQL, []any{origins, overlays, b.maxBytes}
+	if low, high := slices.Min(origins), slices.Max(origins); len(origins) >= minRangeScanMessages && high-low < rangeScanSpanFactor*int64(len(origins)) {
+		sql, args = contentByRangeSQL, []any{pgx.QueryExecModeCacheDescribe, origins, overlays, b.maxBytes, low, high}
 	}
 	rows, err := conn.Query(ctx, sql, args...)
 	if err != nil {
@@ -91,8 +91,8 @@ func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 		if n != done+1 {
 			return nil // no content was returned for an earlier copy, so the page ends before that copy
 		}
-		m := b.page.Messages[b.copies[done].index]
-		m.ContentType = b.texts.contentType(contentType)
+		m := b.page.Messages[b.pendingCopies[done].index]
+		m.ContentType = b.stringCache.contentType(contentType)
 		m.Headers = headers
 		m.CausedBy, causes = causes, nil
 		m.Payload = append(make([]byte, 0, len(payload)), payload...)
@@ -103,8 +103,8 @@ func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 	if err != nil {
 		return err
 	}
-	if done < len(b.copies) {
-		b.cutAt(b.copies[done].index)
+	if done < len(b.pendingCopies) {
+		b.truncateAt(b.pendingCopies[done].index)
 	}
 	return nil
 }

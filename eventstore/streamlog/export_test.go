@@ -5,7 +5,7 @@ const (
 	ActivePageSQL = activePageSQL
 	CachedPlanSQL = cachedPlanSQL
 	ContentSQL    = contentSQL
-	DenseSQL      = denseSQL
+	DenseSQL      = contentByRangeSQL
 	LocateSQL     = locateSQL
 	PageSQL       = pageSQL
 )

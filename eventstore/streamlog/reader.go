@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	pageMessages = 1000
+	maxPageMessages = 1000
 
-	// pageSpan is the number of positions that a page searches at first. A partition of the
+	// initialSearchSpan is the number of positions that a page searches at first. A partition of the
 	// log has at least as many, so a page opens at most two partitions.
-	pageSpan = 8 << 20
-	// maxSpan limits the partitions, and thus the locks, that one page needs for a sparse stream.
-	maxSpan = 16 * pageSpan
+	initialSearchSpan = 8 << 20
+	// maxSearchSpan limits the partitions, and thus the locks, that one page needs for a sparse stream.
+	maxSearchSpan = 16 * initialSearchSpan
 	// slabMessages is the number of messages that share one allocation. A subscriber that
 	// keeps one message keeps the memory of all of them.
 	slabMessages = 64
@@ -37,17 +37,17 @@ type Cursor struct {
 	Next    eventstore.Offset
 	Span    int64 // number of positions that the next page searches, which Read adapts; 0 is a default
 
-	// row and position are lower bounds for the first offset and the log position of the event that holds the message
+	// minRowOffset and position are lower bounds for the first offset and the log position of the event that holds the message
 	// at Next. A position of 0 means unknown.
-	row      eventstore.Offset
-	position eventstore.Position
+	minRowOffset eventstore.Offset
+	position     eventstore.Position
 }
 
 // After tells the cursor which message precedes it. Positions increase with offsets, so Read can resume after that
 // message's event without a search. A copy is ignored, because its event may contain further messages.
 func (c *Cursor) After(m *eventstore.StreamMessage) {
 	if m != nil && m.Offset == c.Next-1 && m.MessageID == m.OriginMessageID {
-		c.row, c.position = c.Next, eventstore.Position(m.MessageID)+1
+		c.minRowOffset, c.position = c.Next, eventstore.Position(m.MessageID)+1
 	}
 }
 
@@ -71,7 +71,7 @@ type Batch struct {
 // If the size allows, a batch of copies is read whole, so that its arrays are fetched only once.
 func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offset, bytes int) (p Page, err error) {
 	if conn.PgConn().TxStatus() == 'I' { // the planner settings must not leak into a transaction of the caller
-		p, err = readActive(ctx, conn, c, below, bytes)
+		p, err = readActivePartitions(ctx, conn, c, below, bytes)
 		if err != nil || len(p.Messages) > 0 {
 			return p, err
 		}
@@ -88,12 +88,12 @@ func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offs
 	if err != nil || !found.ok {
 		return Page{}, err
 	}
-	c.row, c.position = found.offset, found.position
+	c.minRowOffset, c.position = found.offset, found.position
 	return readSpan(ctx, conn, c, below, bytes)
 }
 
-// located is the row of a stream that contains an offset, or the last row before it.
-type located struct {
+// offsetLocation is the row of a stream that contains an offset, or the last row before it.
+type offsetLocation struct {
 	ok       bool
 	offset   eventstore.Offset // offset of the row's first message
 	position eventstore.Position
@@ -113,10 +113,10 @@ select e.stream_offset,
        e.at
 from leat_core.stream_event($1, $2) e`
 
-func locate(ctx context.Context, conn *pgx.Conn, channel eventstore.ChannelID, n eventstore.Offset) (found located, err error) {
+func locate(ctx context.Context, conn *pgx.Conn, channel eventstore.ChannelID, n eventstore.Offset) (found offsetLocation, err error) {
 	rows, err := conn.Query(ctx, locateSQL, channel, n)
 	if err != nil {
-		return located{}, err
+		return offsetLocation{}, err
 	}
 	_, err = pgx.ForEachRow(rows, []any{&found.offset, &found.position, &found.at}, func() error {
 		found.ok = true
@@ -139,26 +139,26 @@ func locate(ctx context.Context, conn *pgx.Conn, channel eventstore.ChannelID, n
 // The index finds the rows by their offsets, and the positions exclude partitions.
 // PostgreSQL plans the statement each time, which takes less than a millisecond. A generic
 // plan would use the positions to find rows, and read all rows in their range.
-const pageSQL = `-- streamlog.page` + pageHead + `
+const pageSQL = `-- streamlog.page` + pageQueryPrefix + `
     from leat.events e
     where e.stream_offset >= $2
       and e.position >= $5
-      and e.position < $6` + pageTail
+      and e.position < $6` + pageQuerySuffix
 
 // activePageSQL reads from the event that holds the offset $2. It has no rows if that event is in a closed partition.
-const activePageSQL = `-- streamlog.activePage` + pageHead + `
+const activePageSQL = `-- streamlog.activePage` + pageQueryPrefix + `
     from leat_core.active_events() e
     where e.stream_offset >= (
         select a.stream_offset from leat_core.active_events() a
         where a.channel_id = $1 and a.stream_offset <= $2
         order by a.stream_offset desc
-        limit 1)` + pageTail
+        limit 1)` + pageQuerySuffix
 
 // cachedPlanSQL makes the transaction use cached plans with index scans, which stay good while an empty partition fills up.
 const cachedPlanSQL = `-- streamlog.cachedPlan
 select set_config('plan_cache_mode', 'force_generic_plan', true), set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
 
-const pageHead = `
+const pageQueryPrefix = `
 select p.stream_offset,
        p.position,
        p.at,
@@ -188,7 +188,7 @@ from (
            sum(octet_length(e.payload) + coalesce(pg_column_size(e.headers), 0))
                over (order by e.stream_offset rows between unbounded preceding and 1 preceding) as before`
 
-const pageTail = `
+const pageQuerySuffix = `
       and e.channel_id = $1
       and e.stream_offset < $3
 ) p
@@ -197,34 +197,34 @@ order by p.stream_offset`
 
 // streamRow is a row of pageSQL.
 type streamRow struct {
-	offset      eventstore.Offset
-	position    eventstore.Position
-	at          time.Time
-	key         pgtype.DriverBytes // this slice and those below are valid until the next row is read
-	contentType pgtype.DriverBytes
-	headers     []byte
-	payload     pgtype.DriverBytes
-	ids         []int64
-	origins     []int64
-	keys        []byte
-	causes      []eventstore.MessageID
-	versions    []int64
-	first       *eventstore.Offset
+	offset            eventstore.Offset
+	position          eventstore.Position
+	at                time.Time
+	key               pgtype.DriverBytes // this slice and those below are valid until the next row is read
+	contentType       pgtype.DriverBytes
+	headers           []byte
+	payload           pgtype.DriverBytes
+	ids               []int64
+	origins           []int64
+	keys              []byte
+	causes            []eventstore.MessageID
+	versions          []int64
+	streamFirstOffset *eventstore.Offset
 }
 
-func (r *streamRow) targets() []any {
+func (r *streamRow) scanTargets() []any {
 	return []any{
 		&r.offset, &r.position, &r.at, &r.key, &r.contentType, &r.headers, &r.payload, &r.ids, &r.origins, &r.keys, &r.causes,
-		&r.versions, &r.first,
+		&r.versions, &r.streamFirstOffset,
 	}
 }
 
-// readActive reads a page that begins in an active partition.
-func readActive(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
-	b := builder{cursor: *c, below: below, bytes: bytes}
+// readActivePartitions reads a page that begins in an active partition.
+func readActivePartitions(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
+	b := pageBuilder{cursor: *c, endOffset: below, maxBytes: bytes}
 	batch := &pgx.Batch{}
 	batch.Queue(cachedPlanSQL)
-	batch.Queue(activePageSQL, c.Channel, c.Next, min(below, c.Next+pageMessages), bytes).Query(b.takeAll)
+	batch.Queue(activePageSQL, c.Channel, c.Next, min(below, c.Next+maxPageMessages), bytes).Query(b.addRows)
 	if err := conn.SendBatch(ctx, batch).Close(); err != nil {
 		return Page{}, err
 	}
@@ -234,51 +234,51 @@ func readActive(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore
 // readSpan reads a page from the positions that follow the cursor's.
 func readSpan(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
 	if c.Span == 0 {
-		c.Span = pageSpan
+		c.Span = initialSearchSpan
 	}
-	b := builder{cursor: *c, below: below, bytes: bytes}
+	b := pageBuilder{cursor: *c, endOffset: below, maxBytes: bytes}
 	rows, _ := conn.Query(ctx, pageSQL, pgx.QueryExecModeCacheDescribe,
-		c.Channel, c.row, min(below, c.Next+pageMessages), bytes, c.position, int64(c.position)+c.Span)
-	if err := b.takeAll(rows); err != nil {
+		c.Channel, c.minRowOffset, min(below, c.Next+maxPageMessages), bytes, c.position, int64(c.position)+c.Span)
+	if err := b.addRows(rows); err != nil {
 		return Page{}, err
 	}
 	p, err := b.finish(ctx, conn, c)
 	if n := len(p.Messages); n > 0 {
-		c.adapt(c.Next < below && n < pageMessages && p.Bytes < bytes/2)
+		c.adjustSearchSpan(c.Next < below && n < maxPageMessages && p.Bytes < bytes/2)
 	}
 	return p, err
 }
 
-// adapt widens the range of positions that the next page searches while the stream's messages are sparse.
-func (c *Cursor) adapt(rare bool) {
+// adjustSearchSpan widens the range of positions that the next page searches while the stream's messages are sparse.
+func (c *Cursor) adjustSearchSpan(rare bool) {
 	if rare {
-		c.Span = min(4*c.Span, maxSpan)
+		c.Span = min(4*c.Span, maxSearchSpan)
 	} else {
-		c.Span = max(c.Span/4, pageSpan)
+		c.Span = max(c.Span/4, initialSearchSpan)
 	}
 }
 
-// builder makes messages from rows.
-type builder struct {
-	cursor Cursor // points after the last message added to the page
-	below  eventstore.Offset
-	bytes  int // size limit for the page's payloads and headers
-	row    streamRow
-	page   Page
-	slab   []eventstore.StreamMessage
-	copies []copied // messages of the page without their content
-	texts  texts
+// pageBuilder makes messages from rows.
+type pageBuilder struct {
+	cursor        Cursor // points after the last message added to the page
+	endOffset     eventstore.Offset
+	maxBytes      int // size limit for the page's payloads and headers
+	row           streamRow
+	page          Page
+	slab          []eventstore.StreamMessage
+	pendingCopies []pendingCopy // messages of the page without their content
+	stringCache   stringCache
 }
 
-// copied is a message whose payload is in the row of the original message.
-type copied struct {
-	index   int     // the message's index in the page
-	overlay *string // the copy's own headers, as JSON
+// pendingCopy is a message whose payload is in the row of the original message.
+type pendingCopy struct {
+	index         int     // the message's index in the page
+	headerOverlay *string // the copy's own headers, as JSON
 }
 
 // finish reads the content of the page's copies, and moves c past the page.
-func (b *builder) finish(ctx context.Context, conn *pgx.Conn, c *Cursor) (Page, error) {
-	if len(b.copies) > 0 {
+func (b *pageBuilder) finish(ctx context.Context, conn *pgx.Conn, c *Cursor) (Page, error) {
+	if len(b.pendingCopies) > 0 {
 		if err := b.fetchContent(ctx, conn); err != nil {
 			return Page{}, err
 		}
@@ -289,34 +289,34 @@ func (b *builder) finish(ctx context.Context, conn *pgx.Conn, c *Cursor) (Page, 
 	return b.page, nil
 }
 
-func (b *builder) takeAll(rows pgx.Rows) error {
-	_, err := pgx.ForEachRow(rows, b.row.targets(), b.addRow)
+func (b *pageBuilder) addRows(rows pgx.Rows) error {
+	_, err := pgx.ForEachRow(rows, b.row.scanTargets(), b.addRow)
 	return err
 }
 
 // addRow adds the messages of the current event row to the page.
-func (b *builder) addRow() error {
+func (b *pageBuilder) addRow() error {
 	r := &b.row
-	b.page.First = r.first
+	b.page.First = r.streamFirstOffset
 	switch {
 	case r.ids != nil:
-		return b.takeBatch()
-	case r.offset == b.cursor.Next && r.offset < b.below:
-		m := b.message(r.offset, eventstore.MessageID(r.position))
+		return b.addCopiedMessages()
+	case r.offset == b.cursor.Next && r.offset < b.endOffset:
+		m := b.appendMessage(r.offset, eventstore.MessageID(r.position))
 		m.OriginMessageID = m.MessageID
-		m.RoutingKey = b.texts.key(r.key)
-		m.ContentType = b.texts.contentType(r.contentType)
+		m.RoutingKey = b.stringCache.key(r.key)
+		m.ContentType = b.stringCache.contentType(r.contentType)
 		m.Headers = r.headers
 		m.CausedBy, r.causes = r.causes, nil
 		m.Payload = append(make([]byte, 0, len(r.payload)), r.payload...)
 		b.page.Bytes += m.Size()
-		b.cursor.row, b.cursor.position = b.cursor.Next, r.position+1
+		b.cursor.minRowOffset, b.cursor.position = b.cursor.Next, r.position+1
 	}
 	return nil // skip a row before the cursor, or one that would leave a gap in the offsets
 }
 
-// takeBatch adds the messages of a row of copies to the page.
-func (b *builder) takeBatch() error {
+// addCopiedMessages adds the messages of a row of copies to the page.
+func (b *pageBuilder) addCopiedMessages() error {
 	r := &b.row
 	var overlay *string
 	if r.headers != nil {
@@ -333,26 +333,26 @@ func (b *builder) takeBatch() error {
 		return nil
 	}
 	b.page.Batches = append(b.page.Batches, Batch{r.offset, r.position, r.at})
-	for b.cursor.Next < min(end, b.below) {
+	for b.cursor.Next < min(end, b.endOffset) {
 		i := int(b.cursor.Next - r.offset)
-		m := b.message(b.cursor.Next, eventstore.MessageID(r.ids[i]))
+		m := b.appendMessage(b.cursor.Next, eventstore.MessageID(r.ids[i]))
 		m.OriginMessageID = m.MessageID
 		if i < len(r.origins) {
 			m.OriginMessageID = eventstore.MessageID(r.origins[i])
 		}
-		if m.RoutingKey = b.texts.key(r.key); i < len(keys) {
+		if m.RoutingKey = b.stringCache.key(r.key); i < len(keys) {
 			m.RoutingKey = keys[i]
 		}
-		b.copies = append(b.copies, copied{index: len(b.page.Messages) - 1, overlay: overlay})
-		b.cursor.row, b.cursor.position = r.offset, r.position
+		b.pendingCopies = append(b.pendingCopies, pendingCopy{index: len(b.page.Messages) - 1, headerOverlay: overlay})
+		b.cursor.minRowOffset, b.cursor.position = r.offset, r.position
 	}
 	return nil
 }
 
-// message appends a message to the page.
-func (b *builder) message(offset eventstore.Offset, id eventstore.MessageID) *eventstore.StreamMessage {
+// appendMessage appends a message to the page.
+func (b *pageBuilder) appendMessage(offset eventstore.Offset, id eventstore.MessageID) *eventstore.StreamMessage {
 	if len(b.slab) == 0 {
-		b.slab = make([]eventstore.StreamMessage, min(slabMessages, max(1, int(b.below-offset))))
+		b.slab = make([]eventstore.StreamMessage, min(slabMessages, max(1, int(b.endOffset-offset))))
 	}
 	m := &b.slab[0]
 	b.slab = b.slab[1:]
@@ -365,8 +365,8 @@ func (b *builder) message(offset eventstore.Offset, id eventstore.MessageID) *ev
 	return m
 }
 
-// cutAt ends the page before the message at an index.
-func (b *builder) cutAt(index int) {
+// truncateAt ends the page before the message at an index.
+func (b *pageBuilder) truncateAt(index int) {
 	cut := b.page.Messages[index]
 	b.page.Messages = b.page.Messages[:index:index]
 	b.cursor.Next, b.cursor.position = cut.Offset, 0
@@ -375,10 +375,10 @@ func (b *builder) cutAt(index int) {
 	}
 }
 
-// texts caches the last routing key and content type, so that consecutive messages can share the strings.
-type texts struct{ lastKey, lastType string }
+// stringCache caches the last routing key and content type, so that consecutive messages can share the strings.
+type stringCache struct{ lastKey, lastType string }
 
-func (t *texts) key(key []byte) string {
+func (t *stringCache) key(key []byte) string {
 	if string(key) != t.lastKey {
 		t.lastKey = string(key)
 	}
@@ -388,7 +388,7 @@ func (t *texts) key(key []byte) string {
 // defaultContentType is the content type of rows whose column is null.
 const defaultContentType = "application/json"
 
-func (t *texts) contentType(text []byte) string {
+func (t *stringCache) contentType(text []byte) string {
 	switch {
 	case text == nil:
 		return defaultContentType

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// changedAfter limits the log rate of errors whose text varies, for example by a port number.
-	changedAfter = 2 * time.Second
-	remindAfter  = 5 * time.Minute
+	// changedErrorLogInterval limits the log rate of errors whose text varies, for example by a port number.
+	changedErrorLogInterval = 2 * time.Second
+	sameErrorLogInterval    = 5 * time.Minute
 )
 
 // Task is a named piece of background work. It is not safe for concurrent use.
@@ -23,9 +23,9 @@ type Task struct {
 	// Wake ends the pause after a successful run early. Default: nothing does.
 	Wake <-chan struct{}
 
-	failed   int
-	logged   string
-	loggedAt time.Time
+	consecutiveFailures int
+	lastLoggedError     string
+	loggedAt            time.Time
 }
 
 // Report records the result of an attempt. It logs the first failure, a change of the error, a reminder every five
@@ -33,17 +33,17 @@ type Task struct {
 func (t *Task) Report(err error) {
 	logger := cmp.Or(t.Logger, slog.Default())
 	if err == nil {
-		if t.failed > 0 {
-			logger.Info("a maintenance task works again", "task", t.Name, "failed", t.failed)
+		if t.consecutiveFailures > 0 {
+			logger.Info("a maintenance task works again", "task", t.Name, "failed", t.consecutiveFailures)
 		}
-		t.failed = 0
+		t.consecutiveFailures = 0
 		return
 	}
-	t.failed++
+	t.consecutiveFailures++
 	quiet := time.Since(t.loggedAt)
-	if t.failed == 1 || quiet >= remindAfter || quiet >= changedAfter && err.Error() != t.logged {
-		t.logged, t.loggedAt = err.Error(), time.Now()
-		logger.Warn("a maintenance task fails, and is retried", "task", t.Name, "error", err, "failed", t.failed)
+	if t.consecutiveFailures == 1 || quiet >= sameErrorLogInterval || quiet >= changedErrorLogInterval && err.Error() != t.lastLoggedError {
+		t.lastLoggedError, t.loggedAt = err.Error(), time.Now()
+		logger.Warn("a maintenance task fails, and is retried", "task", t.Name, "error", err, "failed", t.consecutiveFailures)
 	}
 }
 

@@ -27,7 +27,7 @@ type Content struct {
 // bytes: Payload for JSON, and PayloadBase64 for all other payloads.
 func NewContent(payload []byte, contentType string, headers json.RawMessage) Content {
 	c := Content{ContentType: contentType, Headers: headers}
-	if IsJSON(contentType) && embeddable(payload) {
+	if IsJSON(contentType) && isEmbeddableJSON(payload) {
 		c.Payload = payload
 	} else {
 		c.PayloadBase64 = &payload
@@ -53,24 +53,24 @@ func IsJSON(contentType string) bool {
 	return err == nil && (media == ContentJSON || strings.HasSuffix(media, "+json"))
 }
 
-// embeddable reports whether the bytes stay the same inside another JSON document. A decoder
+// isEmbeddableJSON reports whether the bytes stay the same inside another JSON document. A decoder
 // drops white space around a value, and replaces bytes that are not UTF-8.
-func embeddable(payload []byte) bool {
+func isEmbeddableJSON(payload []byte) bool {
 	return len(payload) > 0 && !isSpace(payload[0]) && !isSpace(payload[len(payload)-1]) &&
 		Valid(payload) && fitsNestingLimit(payload)
 }
 
-// JSON encoders and decoders reject nesting deeper than maxDepth. Of that, surroundingDepth levels are reserved for the
+// JSON encoders and decoders reject nesting deeper than maxDepth. Of that, envelopeNestingDepth levels are reserved for the
 // document that embeds a payload.
-const maxDepth, surroundingDepth = 10_000, 16
+const maxDepth, envelopeNestingDepth = 10_000, 16
 
 // fitsNestingLimit reports whether a valid JSON payload can be embedded in a document without exceeding the nesting limit.
 func fitsNestingLimit(payload []byte) bool {
-	const most = maxDepth - surroundingDepth
+	const most = maxDepth - envelopeNestingDepth
 	if len(payload) <= 2*most || bytes.Count(payload, []byte("["))+bytes.Count(payload, []byte("{")) <= most {
 		return true
 	}
-	return Valid(slices.Concat(bytes.Repeat([]byte("["), surroundingDepth), payload, bytes.Repeat([]byte("]"), surroundingDepth)))
+	return Valid(slices.Concat(bytes.Repeat([]byte("["), envelopeNestingDepth), payload, bytes.Repeat([]byte("]"), envelopeNestingDepth)))
 }
 
 func isSpace(c byte) bool { return c == ' ' || c == '\t' || c == '\r' || c == '\n' }

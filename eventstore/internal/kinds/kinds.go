@@ -83,8 +83,8 @@ var byKind = func() map[domain.Kind]Row {
 }()
 
 var (
-	routingKey = []string{"routing_key"}
-	failure    = []string{"detail", "errorClass", "stack"}
+	routingKeyFields  = []string{"routing_key"}
+	failureTextFields = []string{"detail", "errorClass", "stack"}
 )
 
 // Table has a row for each value of leat.event_kind.
@@ -97,16 +97,16 @@ var Table = []Row{
 		Columns: []string{"payload", "headers", "content_type", "routing_key"}, Members: []string{"dedupId", "keyVersion"},
 	},
 	{Kind: "message.altered", State: Delayed},
-	{Kind: "message.delivered", State: InFlight, Attempts: +1, Counter: "delivered", Columns: routingKey},
+	{Kind: "message.delivered", State: InFlight, Attempts: +1, Counter: "delivered", Columns: routingKeyFields},
 	{Kind: "message.extended", State: InFlight},
 	{Kind: "message.acked", Is: Settles | Ends, State: Gone, Counter: "acked"},
-	{Kind: "message.retried", Is: Settles | Fails, State: Delayed, Counter: "retried", Texts: failure},
+	{Kind: "message.retried", Is: Settles | Fails, State: Delayed, Counter: "retried", Texts: failureTextFields},
 	{Kind: "message.lease_expired", Is: Settles | Fails, State: Delayed, Counter: "lease_expired"}, // no text to erase: only the broker writes the failure detail
 	{Kind: "message.released", Is: Settles, State: Ready, Attempts: -1, Counter: "released"},
-	{Kind: "message.dead_lettered", Is: Settles | Fails, State: Dead, Counter: "dead_lettered", Texts: failure},
+	{Kind: "message.dead_lettered", Is: Settles | Fails, State: Dead, Counter: "dead_lettered", Texts: failureTextFields},
 	{Kind: "message.expired", State: Gone, Counter: "expired"}, // message.dead_lettered may follow
 	{Kind: "message.purged", Is: Ends, State: Gone, Counter: "purged"},
-	{Kind: "message.discarded", Is: Settles | Ends, State: Gone, Counter: "discarded", Texts: failure},
+	{Kind: "message.discarded", Is: Settles | Ends, State: Gone, Counter: "discarded", Texts: failureTextFields},
 	{Kind: "message.routed"},
 	{
 		Kind: "message.copied", Is: Arrives, Counter: "copied",
@@ -115,15 +115,15 @@ var Table = []Row{
 	{Kind: "message.recovered", State: Ready, Attempts: Restart, Counter: "recovered"},
 	{Kind: "message.redriven", Is: Ends, State: Gone, Counter: "recovered"},
 	{Kind: "message.erased"},
-	{Kind: "circuit.opened", Columns: routingKey, Texts: []string{"reason"}},
-	{Kind: "circuit.half_opened", Columns: routingKey},
-	{Kind: "circuit.closed", Columns: routingKey},
+	{Kind: "circuit.opened", Columns: routingKeyFields, Texts: []string{"reason"}},
+	{Kind: "circuit.half_opened", Columns: routingKeyFields},
+	{Kind: "circuit.closed", Columns: routingKeyFields},
 	{Kind: "link.declared", Is: Catalog},
 	{Kind: "link.altered", Is: Catalog},
 	{Kind: "link.deleted", Is: Catalog},
 	{Kind: "stream.trimmed"},
 	{Kind: "stream.closed"},
-	{Kind: "stream.indexed", Columns: routingKey, Members: []string{"keyVersions"}},
+	{Kind: "stream.indexed", Columns: routingKeyFields, Members: []string{"keyVersions"}},
 	{Kind: "point.created"},
 	{Kind: "point.committed"},
 	{Kind: "point.reset"},

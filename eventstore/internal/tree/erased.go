@@ -18,11 +18,11 @@ import (
 // erasedText is the placeholder for an erased text field that must not be empty.
 const erasedText = "erased"
 
-// markerOf returns the message.erased event that the headers of an erased message name, or 0.
-func markerOf(e *wire.Event) domain.Position {
+// erasureEventPosition returns the message.erased event that the headers of an erased message name, or 0.
+func erasureEventPosition(e *wire.Event) domain.Position {
 	digits, marked := strings.CutPrefix(string(e.Headers), `{"leat-erased": `)
 	n, err := strconv.ParseInt(strings.TrimSuffix(digits, "}"), 10, 64)
-	if !marked || err != nil || e.Kind != published || len(e.Bytes()) > 0 {
+	if !marked || err != nil || e.Kind != kindPublished || len(e.Bytes()) > 0 {
 		return 0
 	}
 	return max(domain.Position(n), 0)
@@ -32,22 +32,22 @@ func markerOf(e *wire.Event) domain.Position {
 func looksErased(e *wire.Event, field int) bool {
 	value := ValuesOf(e)[field]
 	switch {
-	case e.Kind == published && markerOf(e) == 0: // a published message is only ever erased completely
+	case e.Kind == kindPublished && erasureEventPosition(e) == 0: // a published message is only ever erased completely
 		return false
 	case field == RoutingKey:
 		return len(value) == 0
 	case field == Data:
 		var data map[string]any
 		if value == nil {
-			return e.Kind == published
+			return e.Kind == kindPublished
 		}
 		return json.Unmarshal(value, &data) == nil && dataLooksErased(e, data)
-	case field == Headers && e.Kind == published:
+	case field == Headers && e.Kind == kindPublished:
 		return true
 	case field == Headers:
 		return e.Kind == "message.copied" && value == nil
 	default:
-		return e.Kind == published && value == nil
+		return e.Kind == kindPublished && value == nil
 	}
 }
 
@@ -64,7 +64,7 @@ func dataLooksErased(e *wire.Event, data map[string]any) bool {
 		return (e.RoutingKey == nil || *e.RoutingKey == "") && (!listed || slices.Contains(keys, ""))
 	case "point.altered":
 		paused, _ := data["paused"].(string)
-		return blanked(e, data) || strings.HasSuffix(paused, ": "+erasedText)
+		return freeTextLooksErased(e, data) || strings.HasSuffix(paused, ": "+erasedText)
 	case "stream.indexed":
 		versions, _ := data["keyVersions"].([]any)
 		return slices.Contains(versions, nil)
@@ -76,13 +76,13 @@ func dataLooksErased(e *wire.Event, data map[string]any) bool {
 	case "catalog.snapshot", "config.applied", "log.dropped": // an erasure removes whole entries from these events, leaving no marker to check
 		return true
 	default:
-		return blanked(e, data)
+		return freeTextLooksErased(e, data)
 	}
 }
 
-// blanked reports whether at least one of an event's free-text fields holds the erasure placeholder, and the others are
+// freeTextLooksErased reports whether at least one of an event's free-text fields holds the erasure placeholder, and the others are
 // empty.
-func blanked(e *wire.Event, data map[string]any) (replaced bool) {
+func freeTextLooksErased(e *wire.Event, data map[string]any) (replaced bool) {
 	for _, name := range kinds.Of(domain.Kind(e.Kind)).Texts {
 		switch data[name] {
 		case erasedText:

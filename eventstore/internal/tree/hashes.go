@@ -40,16 +40,16 @@ func subtrees(low, high int64, top int) iter.Seq2[int, int64] {
 	}
 }
 
-// node returns the hash of a Merkle subtree that ends in the segment. It computes it from the given leaves where
+// nodeHash returns the hash of a Merkle subtree that ends in the segment. It computes it from the given leaves where
 // possible, and uses stored hashes for the rest.
-func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
+func (s *Segment) nodeHash(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 	if err := s.decodeNodes(); err != nil {
 		return tlog.Hash{}, err
 	}
 	low, high := n<<level, (n+1)<<level
 	leaves = leaves[leavesBelow(leaves, low):leavesBelow(leaves, high)]
 	if int64(len(leaves)) == high-low {
-		return fullSubtree(leaves), nil
+		return fullSubtreeHash(leaves), nil
 	}
 	if len(leaves) == 0 {
 		if hash, stored := s.nodes[tlog.StoredHashIndex(level, n)]; stored {
@@ -59,11 +59,11 @@ func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 	if level == 0 || high <= s.First || high > s.Size {
 		return tlog.Hash{}, ErrDamaged
 	}
-	left, err := s.node(level-1, 2*n, leaves)
+	left, err := s.nodeHash(level-1, 2*n, leaves)
 	if err != nil {
 		return left, err
 	}
-	right, err := s.node(level-1, 2*n+1, leaves)
+	right, err := s.nodeHash(level-1, 2*n+1, leaves)
 	hash := tlog.NodeHash(left, right)
 	if err == nil && len(leaves) == 0 && level > 2*groupLevel { // cached, because the proofs of one family share these hashes
 		s.nodes[tlog.StoredHashIndex(level, n)] = hash
@@ -71,12 +71,12 @@ func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 	return hash, err
 }
 
-// summarize stores the hashes of the segment's largest subtrees, so that proofs for events in other segments need not
+// storeTopSubtreeHashes stores the hashes of the segment's largest subtrees, so that proofs for events in other segments need not
 // recompute them from its 16-leaf groups.
-func (s *Segment) summarize() error {
+func (s *Segment) storeTopSubtreeHashes() error {
 	stored := maps.Clone(s.nodes) // clone first, so that the hashes which s.node caches are not stored
 	for level, n := range subtrees(s.First, s.Size, maxLevel) {
-		hash, err := s.node(level, n, nil)
+		hash, err := s.nodeHash(level, n, nil)
 		if err != nil {
 			return err
 		}
@@ -91,9 +91,9 @@ func leavesBelow(leaves []leaf, index int64) int {
 	return i
 }
 
-func fullSubtree(leaves []leaf) tlog.Hash {
+func fullSubtreeHash(leaves []leaf) tlog.Hash {
 	if half := len(leaves) / 2; half > 0 {
-		return tlog.NodeHash(fullSubtree(leaves[:half]), fullSubtree(leaves[half:]))
+		return tlog.NodeHash(fullSubtreeHash(leaves[:half]), fullSubtreeHash(leaves[half:]))
 	}
 	return leaves[0].hash
 }
@@ -103,7 +103,7 @@ func (s *Segment) ReadHashes(indexes []int64) (hashes []tlog.Hash, err error) {
 	hashes = make([]tlog.Hash, len(indexes))
 	for i, index := range indexes {
 		level, n := tlog.SplitStoredHashIndex(index)
-		if hashes[i], err = s.node(level, n, s.leaves); err != nil {
+		if hashes[i], err = s.nodeHash(level, n, s.leaves); err != nil {
 			return nil, err
 		}
 	}
@@ -163,7 +163,7 @@ func (s *Segment) nodesFor(offsets []int64) (nodes map[int64]tlog.Hash, err erro
 			visit(level-1, 2*n)
 			visit(level-1, 2*n+1)
 		} else if err == nil {
-			nodes[tlog.StoredHashIndex(level, n)], err = s.node(level, n, s.leaves)
+			nodes[tlog.StoredHashIndex(level, n)], err = s.nodeHash(level, n, s.leaves)
 		}
 	}
 	for _, span := range [][2]int64{{0, s.First}, {s.First, s.Size}} {

@@ -33,8 +33,8 @@ type Values [FieldCount][]byte
 type Commitments [FieldCount]domain.Digest
 
 const (
-	leafVersion = 1
-	published   = "message.published"
+	leafVersion   = 1
+	kindPublished = "message.published"
 )
 
 // ValuesOf returns the fields of an event. The defaults that the API fills in count as absent, as
@@ -46,7 +46,7 @@ func ValuesOf(e *wire.Event) (v Values) {
 	if e.RoutingKey != nil {
 		v[RoutingKey] = append([]byte{}, *e.RoutingKey...)
 	}
-	if len(e.Headers) > 0 && (e.Kind != published || string(e.Headers) != "{}") {
+	if len(e.Headers) > 0 && (e.Kind != kindPublished || string(e.Headers) != "{}") {
 		v[Headers] = e.Headers
 	}
 	if len(e.Data) > 0 {
@@ -70,7 +70,7 @@ func Commit(salt Salt, value []byte) (d domain.Digest) {
 // AppendLeaf appends the leaf of an event. eventstore/evidence/doc.go specifies it; released proofs depend on it.
 func AppendLeaf(b []byte, e *wire.Event, c *Commitments) []byte {
 	priority, messages := e.Priority, e.Messages
-	if e.Kind == published {
+	if e.Kind == kindPublished {
 		if priority != nil && *priority == 0 {
 			priority = nil
 		}
@@ -137,7 +137,7 @@ func (v *Values) Into(e *wire.Event) {
 	if v[RoutingKey] != nil {
 		e.RoutingKey = new(string(v[RoutingKey]))
 	}
-	if e.Kind == published {
+	if e.Kind == kindPublished {
 		e.Messages = []domain.MessageID{domain.MessageID(e.Position)}
 		e.ContentType = cmp.Or(e.ContentType, wire.ContentJSON)
 	}

@@ -32,7 +32,7 @@ type rewriteKey struct {
 	currentDigest domain.Digest
 }
 
-func (s *Segment) index(r Rewrite) {
+func (s *Segment) indexRewrite(r Rewrite) {
 	if s.rewrites == nil {
 		s.rewrites, s.resealedAt = map[rewriteKey]Claim{}, map[eventField]domain.Position{}
 	}
@@ -43,9 +43,9 @@ func (s *Segment) index(r Rewrite) {
 	}
 }
 
-// unwind replaces the commitments (salted hashes) of fields that an erasure has rewritten with the original ones, which
+// restoreOldCommitments replaces the commitments (salted hashes) of fields that an erasure has rewritten with the original ones, which
 // the Merkle leaf contains.
-func (s *Segment) unwind(position domain.Position, c *Commitments) {
+func (s *Segment) restoreOldCommitments(position domain.Position, c *Commitments) {
 	if s.rewrites == nil {
 		return
 	}
@@ -62,7 +62,7 @@ func (s *Segment) Current(e *wire.Event) (Commitments, bool) {
 	if !member {
 		return Commitments{}, false
 	}
-	return s.commit(index, e), true
+	return s.fieldCommitments(index, e), true
 }
 
 // Redact records an erasure's changes to an event, by comparing its fields with the salted hashes that Current returned
@@ -70,8 +70,8 @@ func (s *Segment) Current(e *wire.Event) (Commitments, bool) {
 // Rewrites. Call SaveSalts after the last event.
 func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 	index, _ := s.Index(e.Position)
-	sealed, after := before, s.commit(index, e)
-	s.unwind(e.Position, &sealed)
+	sealed, after := before, s.fieldCommitments(index, e)
+	s.restoreOldCommitments(e.Position, &sealed)
 	for field, value := range ValuesOf(e) {
 		if after[field] == before[field] {
 			continue
@@ -86,7 +86,7 @@ func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 		if !r.Allowed() {
 			return fmt.Errorf("an erasure can only remove the payload of event %d", e.Position)
 		}
-		s.index(r)
+		s.indexRewrite(r)
 		s.Rewrites = append(s.Rewrites, r)
 	}
 	return nil
@@ -96,7 +96,7 @@ func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 // the same spare salt of its leaf, so the log's record of the rewrite is valid for all of them. A spare salt is used
 // only once.
 func (s *Segment) nextSalt(offset int64, field int, e *wire.Event) Salt {
-	if e.Kind == published && field >= RoutingKey && field <= Data { // only these fields can still have a value after an erasure, and so need a salt
+	if e.Kind == kindPublished && field >= RoutingKey && field <= Data { // only these fields can still have a value after an erasure, and so need a salt
 		spare := saltNode(offset, FieldCount+field-RoutingKey)
 		if salt, unused := s.salts.seed(spare); unused {
 			s.salts.destroy(spare)

@@ -33,7 +33,7 @@ type salts struct {
 		parent   uint32
 		children [2 * len(Salt{})]byte
 	}
-	deepest int // tree depth of the deepest stored seed
+	maxSeedDepth int // tree depth of the deepest stored seed
 }
 
 func randomSalt() (s Salt) {
@@ -48,13 +48,13 @@ func saltNode(offset int64, field int) uint32 {
 func depthOf(node uint32) int { return bits.Len32(node) - 1 }
 
 func (s *salts) set(node uint32, seed Salt) {
-	s.seeds[node], s.deepest = seed, max(s.deepest, depthOf(node))
+	s.seeds[node], s.maxSeedDepth = seed, max(s.maxSeedDepth, depthOf(node))
 }
 
 // seed returns the seed of a node, or false if it was destroyed.
 func (s *salts) seed(node uint32) (Salt, bool) {
 	depth := depthOf(node)
-	if depth <= s.deepest {
+	if depth <= s.maxSeedDepth {
 		if seed, stored := s.seeds[node]; stored || depth == 0 {
 			return seed, stored
 		}

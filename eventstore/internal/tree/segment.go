@@ -35,7 +35,7 @@ type Stored struct {
 type Segment struct {
 	Stored
 
-	runs       []run // position ranges of the segment's events that are still in the log
+	runs       []positionRun // position ranges of the segment's events that are still in the log
 	salts      salts
 	nodes      map[int64]tlog.Hash // subtree hashes by tlog.StoredHashIndex; loaded lazily
 	rewrites   map[rewriteKey]Claim
@@ -43,13 +43,13 @@ type Segment struct {
 	buffer     []byte
 
 	// State accumulated by calls of Hash.
-	leaves       []leaf // the hashed leaves, in log order
-	claims       []Claim
-	foreignEvent domain.Position // position of a hashed event that does not belong to the segment
+	leaves        []leaf // the hashed leaves, in log order
+	rewriteClaims []Claim
+	foreignEvent  domain.Position // position of a hashed event that does not belong to the segment
 }
 
-// run is a number of events with consecutive positions and leaves.
-type run struct {
+// positionRun is a number of events with consecutive positions and leaves.
+type positionRun struct {
 	position domain.Position
 	offset   int64 // leaf offset within the segment
 	length   int64
@@ -61,7 +61,7 @@ func Open(stored Stored) (*Segment, error) {
 	if s.First < 0 || s.Size < s.First || s.Size-s.First > MaxLeaves || s.Size > 1<<60 {
 		return nil, ErrDamaged
 	}
-	end := run{position: s.From}
+	end := positionRun{position: s.From}
 	for rest := s.Members; len(rest) > 0; {
 		var n [3]int64
 		for i := range n {
@@ -71,19 +71,21 @@ func Open(stored Stored) (*Segment, error) {
 			}
 			n[i], rest = int64(value), rest[size:]
 		}
-		r := run{end.position + domain.Position(n[0]), end.offset + n[1], n[2]}
+		r := positionRun{end.position + domain.Position(n[0]), end.offset + n[1], n[2]}
 		if end = r.end(); r.length == 0 || end.offset > s.Size-s.First || end.position > s.To+1 {
 			return nil, ErrDamaged
 		}
 		s.runs = append(s.runs, r)
 	}
 	for _, r := range s.Rewrites {
-		s.index(r)
+		s.indexRewrite(r)
 	}
 	return s, s.salts.decode(s.Salts)
 }
 
-func (r run) end() run { return run{r.position + domain.Position(r.length), r.offset + r.length, 0} }
+func (r positionRun) end() positionRun {
+	return positionRun{r.position + domain.Position(r.length), r.offset + r.length, 0}
+}
 
 // Next begins the segment after previous, which is nil for the first one.
 func Next(previous *Segment, from domain.Position) (*Segment, error) {
@@ -97,7 +99,7 @@ func Next(previous *Segment, from domain.Position) (*Segment, error) {
 	}
 	s.First, s.Size = previous.Size, previous.Size
 	for level, n := range subtrees(0, s.First, maxLevel) {
-		hash, err := previous.node(level, n, previous.leaves)
+		hash, err := previous.nodeHash(level, n, previous.leaves)
 		if err != nil {
 			return nil, err
 		}
@@ -111,37 +113,37 @@ func Next(previous *Segment, from domain.Position) (*Segment, error) {
 
 // Append adds the next event to a new segment, and returns its leaf hash.
 func (s *Segment) Append(e *wire.Event) tlog.Hash {
-	s.addMember(e.Position, s.Size-s.First)
+	s.addEventPosition(e.Position, s.Size-s.First)
 	s.Size++
 	hash := s.hashAt(s.Size-1, e)
 	if s.Size%(1<<groupLevel) == 0 {
-		s.storeGroup()
+		s.collapseLeafGroup()
 	}
 	return hash
 }
 
-// storeGroup replaces the most recently appended leaves, a group of up to 16, with the hashes of their subtrees.
-func (s *Segment) storeGroup() {
+// collapseLeafGroup replaces the most recently appended leaves, a group of up to 16, with the hashes of their subtrees.
+func (s *Segment) collapseLeafGroup() {
 	rest := s.leaves
 	for level, n := range subtrees(s.Size-int64(len(rest)), s.Size, groupLevel) {
-		s.nodes[tlog.StoredHashIndex(level, n)], rest = fullSubtree(rest[:1<<level]), rest[1<<level:]
+		s.nodes[tlog.StoredHashIndex(level, n)], rest = fullSubtreeHash(rest[:1<<level]), rest[1<<level:]
 	}
 	s.leaves = s.leaves[:0]
 }
 
-func (s *Segment) addMember(position domain.Position, offset int64) {
-	if n := len(s.runs); n > 0 && s.runs[n-1].end() == (run{position, offset, 0}) {
+func (s *Segment) addEventPosition(position domain.Position, offset int64) {
+	if n := len(s.runs); n > 0 && s.runs[n-1].end() == (positionRun{position, offset, 0}) {
 		s.runs[n-1].length++
 	} else {
-		s.runs = append(s.runs, run{position, offset, 1})
+		s.runs = append(s.runs, positionRun{position, offset, 1})
 	}
 }
 
 // Close ends a new segment at a position, and fills Stored.
 func (s *Segment) Close(to domain.Position) error {
 	s.To = to
-	s.storeGroup()
-	if err := s.summarize(); err != nil {
+	s.collapseLeafGroup()
+	if err := s.storeTopSubtreeHashes(); err != nil {
 		return err
 	}
 	s.encode()
@@ -152,7 +154,7 @@ func (s *Segment) Close(to domain.Position) error {
 
 func (s *Segment) encode() {
 	s.Members, s.Salts, s.Hashes = []byte{}, s.salts.encode(), encodeNodes(s.nodes)
-	end := run{position: s.From}
+	end := positionRun{position: s.From}
 	for _, r := range s.runs {
 		for _, n := range []int64{int64(r.position - end.position), r.offset - end.offset, r.length} {
 			s.Members = binary.AppendUvarint(s.Members, uint64(n))
@@ -163,7 +165,7 @@ func (s *Segment) encode() {
 
 // Index returns the index of an event's leaf in the tree, or false if the segment lacks the event.
 func (s *Segment) Index(position domain.Position) (int64, bool) {
-	i, found := slices.BinarySearchFunc(s.runs, position, func(r run, p domain.Position) int { return cmp.Compare(r.position, p) })
+	i, found := slices.BinarySearchFunc(s.runs, position, func(r positionRun, p domain.Position) int { return cmp.Compare(r.position, p) })
 	if !found {
 		i--
 	}
@@ -185,7 +187,7 @@ func (s *Segment) Events() (n int64) {
 func (s *Segment) Group(index int64) (positions []domain.Position) {
 	low := index>>groupLevel<<groupLevel - s.First
 	high := low + 1<<groupLevel
-	i, _ := slices.BinarySearchFunc(s.runs, low+1, func(r run, offset int64) int { return cmp.Compare(r.end().offset, offset) })
+	i, _ := slices.BinarySearchFunc(s.runs, low+1, func(r positionRun, offset int64) int { return cmp.Compare(r.end().offset, offset) })
 	for ; i < len(s.runs) && s.runs[i].offset < high; i++ {
 		r := s.runs[i]
 		for offset := max(low, r.offset); offset < min(high, r.end().offset); offset++ {
@@ -207,16 +209,16 @@ func (s *Segment) Hash(e *wire.Event) (tlog.Hash, bool) {
 }
 
 func (s *Segment) hashAt(index int64, e *wire.Event) tlog.Hash {
-	c := s.commit(index, e)
-	s.claims = append(s.claims, s.Claims(e, &c)...)
-	s.unwind(e.Position, &c)
+	c := s.fieldCommitments(index, e)
+	s.rewriteClaims = append(s.rewriteClaims, s.Claims(e, &c)...)
+	s.restoreOldCommitments(e.Position, &c)
 	hash := leafHash(&s.buffer, e, &c)
 	s.leaves = append(s.leaves, leaf{index, hash})
 	return hash
 }
 
 // Forget discards the leaves and other state that calls to Hash have accumulated.
-func (s *Segment) Forget() { s.leaves, s.claims, s.foreignEvent = nil, nil, 0 }
+func (s *Segment) Forget() { s.leaves, s.rewriteClaims, s.foreignEvent = nil, nil, 0 }
 
 // Salt returns the current salt of a field.
 func (s *Segment) Salt(index int64, field int) Salt {
@@ -224,8 +226,8 @@ func (s *Segment) Salt(index int64, field int) Salt {
 	return salt
 }
 
-// commit returns the salted hashes (commitments) of an event's current field values.
-func (s *Segment) commit(index int64, e *wire.Event) (c Commitments) {
+// fieldCommitments returns the salted hashes (commitments) of an event's current field values.
+func (s *Segment) fieldCommitments(index int64, e *wire.Event) (c Commitments) {
 	for field, value := range ValuesOf(e) {
 		if value != nil {
 			c[field] = Commit(s.Salt(index, field), value)
@@ -242,7 +244,7 @@ func (s *Segment) Prune(keep []domain.Position) error {
 	for _, position := range keep {
 		if index, member := s.Index(position); member {
 			offsets = append(offsets, index-s.First)
-			kept.addMember(position, index-s.First)
+			kept.addEventPosition(position, index-s.First)
 		}
 	}
 	nodes, err := s.nodesFor(offsets)

@@ -27,7 +27,7 @@ type Claim struct {
 func (s *Segment) Claims(e *wire.Event, c *Commitments) (claims []Claim) {
 	for field := 0; field < FieldCount && s.rewrites != nil; field++ {
 		if claim, found := s.rewrites[rewriteKey{e.Position, FieldNames[field], c[field]}]; found {
-			claim.Index, claim.Marker, claim.Partial, claim.looksErased = field, markerOf(e), field == Data && len(e.Data) > 0, looksErased(e, field)
+			claim.Index, claim.Marker, claim.Partial, claim.looksErased = field, erasureEventPosition(e), field == Data && len(e.Data) > 0, looksErased(e, field)
 			claims = append(claims, claim)
 		}
 	}
@@ -51,7 +51,7 @@ func (c *Claim) Unaccounted() error {
 // their checked claims (field changes attributed to erasures), and forgets the events.
 func (s *Segment) Verify() ([]Claim, error) {
 	defer s.Forget()
-	claims, gone := s.claims, s.Events()-int64(len(s.leaves))
+	claims, gone := s.rewriteClaims, s.Events()-int64(len(s.leaves))
 	if s.foreignEvent > 0 {
 		return nil, fmt.Errorf("event %d was not sealed", s.foreignEvent)
 	}
@@ -118,7 +118,7 @@ func (x *Erasures) Note(e *wire.Event) {
 		return
 	}
 	for _, edit := range data.Edits {
-		for _, field := range fieldsOf(edit.Op) {
+		for _, field := range fieldsChangedByOp(edit.Op) {
 			for _, position := range edit.Events {
 				at := eventField{position, FieldNames[field]}
 				x.edits[at] = append(x.edits[at], e.Position)
@@ -127,8 +127,8 @@ func (x *Erasures) Note(e *wire.Event) {
 	}
 }
 
-// fieldsOf returns the fields that an erasure.Op changes.
-func fieldsOf(op string) []int {
+// fieldsChangedByOp returns the fields that an erasure.Op changes.
+func fieldsChangedByOp(op string) []int {
 	switch op {
 	case "routingKey":
 		return []int{RoutingKey}

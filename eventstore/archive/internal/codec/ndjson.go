@@ -33,38 +33,38 @@ func (NDJSONCodec) Extension() string { return ".ndjson.zst" }
 
 func (NDJSONCodec) Write(to io.Writer) (io.WriteCloser, error) {
 	packed, err := zstd.NewWriter(to, zstd.WithEncoderConcurrency(1))
-	return &ndjsonWriter{packed: packed, to: to}, err
+	return &ndjsonWriter{compressor: packed, to: to}, err
 }
 
 // ndjsonWriter packs lines into frames that can be decoded alone.
 type ndjsonWriter struct {
-	packed    *zstd.Encoder
-	to        io.Writer
-	bytes     int  // bytes written to the current frame
-	frameFull bool // the next byte begins a frame
+	compressor *zstd.Encoder
+	to         io.Writer
+	frameBytes int  // bytes written to the current frame
+	frameFull  bool // the next byte begins a frame
 }
 
 func (w *ndjsonWriter) Write(text []byte) (n int, err error) {
 	for line := range bytes.Lines(text) {
 		if w.frameFull {
-			if err := w.packed.Close(); err != nil {
+			if err := w.compressor.Close(); err != nil {
 				return n, err
 			}
-			w.packed.Reset(w.to)
-			w.bytes = 0
+			w.compressor.Reset(w.to)
+			w.frameBytes = 0
 		}
-		if _, err := w.packed.Write(line); err != nil {
+		if _, err := w.compressor.Write(line); err != nil {
 			return n, err
 		}
-		n, w.bytes = n+len(line), w.bytes+len(line)
-		w.frameFull = w.bytes >= BlockBytes && line[len(line)-1] == '\n'
+		n, w.frameBytes = n+len(line), w.frameBytes+len(line)
+		w.frameFull = w.frameBytes >= BlockBytes && line[len(line)-1] == '\n'
 	}
 	return n, nil
 }
 
 // Close ends the file with a nonce, in a frame that decoders skip.
 func (w *ndjsonWriter) Close() error {
-	if err := w.packed.Close(); err != nil {
+	if err := w.compressor.Close(); err != nil {
 		return err
 	}
 	text := nonce()
@@ -134,16 +134,16 @@ func newFrameReader(from io.Reader) (*frameReader, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &frameReader{packed: packed, lines: bufio.NewScanner(packed)}
+	r := &frameReader{decompressor: packed, lines: bufio.NewScanner(packed)}
 	r.lines.Buffer(make([]byte, 1<<16), maxLine)
 	return r, nil
 }
 
 type frameReader struct {
-	packed     *zstd.Decoder
-	lines      *bufio.Scanner
-	eventsRead int64
-	skip       func(line []byte) bool // may be nil
+	decompressor *zstd.Decoder
+	lines        *bufio.Scanner
+	eventsRead   int64
+	skip         func(line []byte) bool // may be nil
 }
 
 func (r *frameReader) SkipTo(n int64) error {
@@ -168,4 +168,4 @@ func (r *frameReader) Next() (*wire.Event, error) {
 	return nil, r.lines.Err()
 }
 
-func (r *frameReader) Close() { r.packed.Close() }
+func (r *frameReader) Close() { r.decompressor.Close() }

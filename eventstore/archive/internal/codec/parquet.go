@@ -16,28 +16,28 @@ import (
 // is absent. It uses only types that all common readers support. The struct is not used for encoding: rowOf builds the
 // rows directly, because the library would store pointers and JSON differently.
 type columns struct {
-	Position    int64       `parquet:"position,delta"`
-	At          int64       `parquet:"at,timestamp(microsecond),delta"`
-	Kind        string      `parquet:"kind,dict"`
-	Channel     string      `parquet:"channel,optional,dict"`
-	Actor       string      `parquet:"actor,optional,dict"`
-	Messages    []int64     `parquet:"messageIds,optional,list" parquet-element:",delta"`
-	Ranges      []idsColumn `parquet:"messageRanges,optional,list"`
-	Origins     []int64     `parquet:"originMessageIds,optional,list" parquet-element:",delta"`
-	Delivery    int64       `parquet:"delivery,optional,delta"`
-	Offset      int64       `parquet:"offset,optional,delta"`
-	DueAt       int64       `parquet:"dueAt,optional,timestamp(microsecond),delta"`
-	ExpiresAt   int64       `parquet:"expiresAt,optional,timestamp(microsecond),delta"`
-	RoutingKey  string      `parquet:"routingKey,optional"`
-	Priority    int32       `parquet:"priority,optional"`
-	Payload     []byte      `parquet:"payload,optional"`
-	ContentType string      `parquet:"contentType,optional,dict"`
-	Headers     []byte      `parquet:"headers,optional,json"`
-	Data        []byte      `parquet:"data,optional,json"`
+	Position    int64     `parquet:"position,delta"`
+	At          int64     `parquet:"at,timestamp(microsecond),delta"`
+	Kind        string    `parquet:"kind,dict"`
+	Channel     string    `parquet:"channel,optional,dict"`
+	Actor       string    `parquet:"actor,optional,dict"`
+	Messages    []int64   `parquet:"messageIds,optional,list" parquet-element:",delta"`
+	Ranges      []idRange `parquet:"messageRanges,optional,list"`
+	Origins     []int64   `parquet:"originMessageIds,optional,list" parquet-element:",delta"`
+	Delivery    int64     `parquet:"delivery,optional,delta"`
+	Offset      int64     `parquet:"offset,optional,delta"`
+	DueAt       int64     `parquet:"dueAt,optional,timestamp(microsecond),delta"`
+	ExpiresAt   int64     `parquet:"expiresAt,optional,timestamp(microsecond),delta"`
+	RoutingKey  string    `parquet:"routingKey,optional"`
+	Priority    int32     `parquet:"priority,optional"`
+	Payload     []byte    `parquet:"payload,optional"`
+	ContentType string    `parquet:"contentType,optional,dict"`
+	Headers     []byte    `parquet:"headers,optional,json"`
+	Data        []byte    `parquet:"data,optional,json"`
 }
 
-// idsColumn is a range of message ids, with both ends.
-type idsColumn struct {
+// idRange is a range of message ids, with both ends.
+type idRange struct {
 	First int64 `parquet:"first,delta"`
 	Last  int64 `parquet:"last,delta"`
 }
@@ -68,39 +68,39 @@ const (
 	colCount
 )
 
-// row builds a row of the table.
-type row struct{ values parquet.Row }
+// rowBuilder builds a row of the table.
+type rowBuilder struct{ values parquet.Row }
 
 // rowOf appends the values of an event to a row. The row shares the bytes of the event.
 func rowOf(r parquet.Row, e *wire.Event) parquet.Row {
-	b := row{r}
-	b.required(colPosition, parquet.Int64Value(int64(e.Position)))
-	b.required(colAt, parquet.Int64Value(e.At.UnixMicro()))
-	b.required(colKind, parquet.ByteArrayValue([]byte(e.Kind)))
-	b.text(colChannel, e.Channel)
-	b.text(colActor, e.Actor)
-	b.ids(colMessages, len(e.Messages), func(i int) eventstore.MessageID { return e.Messages[i] })
-	b.ids(colRangesFirst, len(e.Ranges), func(i int) eventstore.MessageID { return e.Ranges[i][0] })
-	b.ids(colRangesLast, len(e.Ranges), func(i int) eventstore.MessageID { return e.Ranges[i][1] })
-	b.ids(colOrigins, len(e.Origins), func(i int) eventstore.MessageID { return e.Origins[i] })
-	b.optional(colDelivery, e.Delivery != 0, parquet.Int64Value(int64(e.Delivery)))
-	b.optional(colOffset, e.Offset != nil, parquet.Int64Value(int64(eventdata.OrZero(e.Offset))))
-	b.optional(colDueAt, e.DueAt != nil, parquet.Int64Value(eventdata.OrZero(e.DueAt).UnixMicro()))
-	b.optional(colExpiresAt, e.ExpiresAt != nil, parquet.Int64Value(eventdata.OrZero(e.ExpiresAt).UnixMicro()))
-	b.optional(colRoutingKey, e.RoutingKey != nil, parquet.ByteArrayValue([]byte(eventdata.OrZero(e.RoutingKey))))
-	b.optional(colPriority, e.Priority != nil, parquet.Int32Value(int32(eventdata.OrZero(e.Priority))))
-	b.optional(colPayload, e.Payload != nil || e.PayloadBase64 != nil, parquet.ByteArrayValue(e.Bytes()))
-	b.text(colContentType, e.ContentType)
-	b.optional(colHeaders, len(e.Headers) > 0, parquet.ByteArrayValue(e.Headers))
-	b.optional(colData, len(e.Data) > 0, parquet.ByteArrayValue(e.Data))
+	b := rowBuilder{r}
+	b.appendRequired(colPosition, parquet.Int64Value(int64(e.Position)))
+	b.appendRequired(colAt, parquet.Int64Value(e.At.UnixMicro()))
+	b.appendRequired(colKind, parquet.ByteArrayValue([]byte(e.Kind)))
+	b.appendText(colChannel, e.Channel)
+	b.appendText(colActor, e.Actor)
+	b.appendIDs(colMessages, len(e.Messages), func(i int) eventstore.MessageID { return e.Messages[i] })
+	b.appendIDs(colRangesFirst, len(e.Ranges), func(i int) eventstore.MessageID { return e.Ranges[i][0] })
+	b.appendIDs(colRangesLast, len(e.Ranges), func(i int) eventstore.MessageID { return e.Ranges[i][1] })
+	b.appendIDs(colOrigins, len(e.Origins), func(i int) eventstore.MessageID { return e.Origins[i] })
+	b.appendOptional(colDelivery, e.Delivery != 0, parquet.Int64Value(int64(e.Delivery)))
+	b.appendOptional(colOffset, e.Offset != nil, parquet.Int64Value(int64(eventdata.OrZero(e.Offset))))
+	b.appendOptional(colDueAt, e.DueAt != nil, parquet.Int64Value(eventdata.OrZero(e.DueAt).UnixMicro()))
+	b.appendOptional(colExpiresAt, e.ExpiresAt != nil, parquet.Int64Value(eventdata.OrZero(e.ExpiresAt).UnixMicro()))
+	b.appendOptional(colRoutingKey, e.RoutingKey != nil, parquet.ByteArrayValue([]byte(eventdata.OrZero(e.RoutingKey))))
+	b.appendOptional(colPriority, e.Priority != nil, parquet.Int32Value(int32(eventdata.OrZero(e.Priority))))
+	b.appendOptional(colPayload, e.Payload != nil || e.PayloadBase64 != nil, parquet.ByteArrayValue(e.Bytes()))
+	b.appendText(colContentType, e.ContentType)
+	b.appendOptional(colHeaders, len(e.Headers) > 0, parquet.ByteArrayValue(e.Headers))
+	b.appendOptional(colData, len(e.Data) > 0, parquet.ByteArrayValue(e.Data))
 	return b.values
 }
 
-func (r *row) required(column int, v parquet.Value) {
+func (r *rowBuilder) appendRequired(column int, v parquet.Value) {
 	r.values = append(r.values, v.Level(0, 0, column))
 }
 
-func (r *row) optional(column int, there bool, v parquet.Value) {
+func (r *rowBuilder) appendOptional(column int, there bool, v parquet.Value) {
 	if there {
 		r.values = append(r.values, v.Level(0, 1, column))
 	} else {
@@ -108,15 +108,15 @@ func (r *row) optional(column int, there bool, v parquet.Value) {
 	}
 }
 
-// text appends a text. "" becomes null, because the API leaves it out.
-func (r *row) text(column int, s string) {
-	r.optional(column, s != "", parquet.ByteArrayValue([]byte(s)))
+// appendText appends a text. "" becomes null, because the API leaves it out.
+func (r *rowBuilder) appendText(column int, s string) {
+	r.appendOptional(column, s != "", parquet.ByteArrayValue([]byte(s)))
 }
 
-// ids appends a list of ids. An empty list becomes null.
-func (r *row) ids(column, n int, at func(i int) eventstore.MessageID) {
+// appendIDs appends a list of ids. An empty list becomes null.
+func (r *rowBuilder) appendIDs(column, n int, at func(i int) eventstore.MessageID) {
 	if n == 0 {
-		r.optional(column, false, parquet.Value{})
+		r.appendOptional(column, false, parquet.Value{})
 	}
 	for i := range n {
 		r.values = append(r.values, parquet.Int64Value(int64(at(i))).Level(min(i, 1), 2, column))

@@ -19,9 +19,9 @@ import (
 
 // Size limits that cap the writer's memory, and how much a reader has to fetch for one row.
 const (
-	groupBytes = 32 << 20 // NDJSON bytes per row group; the last line may exceed it
-	batchRows  = 64       // rows per call of the Parquet library
-	batchBytes = 256 << 10
+	maxRowGroupBytes = 32 << 20 // NDJSON bytes per row group; the last line may exceed it
+	batchRows        = 64       // rows per call of the Parquet library
+	batchBytes       = 256 << 10
 )
 
 // GroupRows is the number of rows per row group. Tests lower it.
@@ -52,13 +52,13 @@ func (parquetCodec) Write(to io.Writer) (io.WriteCloser, error) {
 
 // parquetWriter turns lines into rows.
 type parquetWriter struct {
-	out        *footerHolder
-	table      *parquet.GenericWriter[any]
-	rows       []parquet.Row
-	bytes      int    // NDJSON size of the buffered rows
-	groupRows  int    // rows in the current row group
-	groupBytes int    // NDJSON size of the row group so far
-	line       []byte // the line as a reader will reconstruct it from the row
+	out           *footerHolder
+	table         *parquet.GenericWriter[any]
+	rows          []parquet.Row
+	bufferedBytes int    // NDJSON size of the buffered rows
+	groupRows     int    // rows in the current row group
+	groupBytes    int    // NDJSON size of the row group so far
+	line          []byte // the line as a reader will reconstruct it from the row
 }
 
 // Write writes whole lines.
@@ -85,8 +85,8 @@ func (w *parquetWriter) add(line []byte) error {
 		return fmt.Errorf("the event at position %d has data that a Parquet file of this version does not keep; "+
 			"archive it with the broker's version, or as %s", e.Position, NDJSON)
 	}
-	w.bytes += len(line)
-	if len(w.rows) < batchRows && w.bytes < batchBytes {
+	w.bufferedBytes += len(line)
+	if len(w.rows) < batchRows && w.bufferedBytes < batchBytes {
 		return nil
 	}
 	return w.flushRows()
@@ -104,9 +104,9 @@ func (w *parquetWriter) flushRows() error {
 			return err
 		}
 		w.groupRows += len(w.rows)
-		w.groupBytes += w.bytes
-		w.rows, w.bytes = w.rows[:0], 0
-		if w.groupRows < GroupRows && w.groupBytes < groupBytes {
+		w.groupBytes += w.bufferedBytes
+		w.rows, w.bufferedBytes = w.rows[:0], 0
+		if w.groupRows < GroupRows && w.groupBytes < maxRowGroupBytes {
 			return nil
 		}
 		w.groupRows, w.groupBytes = 0, 0

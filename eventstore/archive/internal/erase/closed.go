@@ -50,18 +50,18 @@ func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	for _, id := range m.Erasing { // m.Erasing is saved with each rewritten file, so an interrupted call can resume
 		x.messages[id] = cmp.Or(recorded.messages[id], last) // use the latest erasure's position if retention has dropped this message's erasure event
 	}
-	if left, err = w.planDropped(ctx, m.Last(), x, m.Erasing, r.erasure(), nil); err != nil {
+	if left, err = w.planArchiveOnlyEdits(ctx, m.Last(), x, m.Erasing, r.toErasureSelection(), nil); err != nil {
 		return left, err
 	}
 	source := closedSource{from}
 	if err := w.rewriteAll(ctx, source, x, last, 0); err != nil {
 		return left, err
 	}
-	if w.unapplied.Err() == nil {
+	if w.unerasedDamagedFiles.Err() == nil {
 		m.Erasing = nil
 	}
 	left.Unsigned, err = signReceipts(ctx, m, source, w.Dir)
-	return left, cmp.Or(err, w.unapplied.Err())
+	return left, cmp.Or(err, w.unerasedDamagedFiles.Err())
 }
 
 // signReceipts requests signed replacements for erasure receipts that a broker without a signing key issued. It reports
@@ -101,7 +101,7 @@ func (w *Session) Plan(ctx context.Context, log ErasingLog, selection Selection,
 		return err
 	})
 	plan.Damaged = joinDamage([]error{plan.Damaged, skipped()})
-	return plan, cmp.Or(err, plan.matchLog(ctx, log))
+	return plan, cmp.Or(err, plan.lookUpMessagesInLog(ctx, log))
 }
 
 // ApplyClosed applies a plan to a closed archive, and erases its leftovers in the log.
@@ -110,8 +110,8 @@ func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *Erasure
 	if err != nil && !layout.IsDamage(err) { // despite damage, the intact files have lost the keys, so a later run could not find them
 		return left, err
 	}
-	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.match.isUnused(id) })
-	if w.Manifest.Last() >= plan.match.droppedBefore { // after a restore, the log has other messages at the same offsets
+	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.unusedIDs.isUnused(id) })
+	if w.Manifest.Last() >= plan.unusedIDs.droppedBefore { // after a restore, the log has other messages at the same offsets
 		left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
 	}
 	return left, cmp.Or(left.erase(ctx, log, "", reason), err, plan.Damaged)
@@ -128,22 +128,22 @@ func (w *Session) ApplyPlan(ctx context.Context, log ErasingLog, plan *ErasurePl
 	return r.leftovers, false, err
 }
 
-// logMatch tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
+// unusedLogIDs tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
 // messages for new ones, which must not be erased.
-type logMatch struct {
+type unusedLogIDs struct {
 	droppedBefore eventstore.Position      // retention has dropped events before this position; missing IDs there count as unused
 	skipped       [][2]eventstore.Position // position ranges that restores have skipped
 }
 
 // isUnused reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
 // another message.
-func (m *logMatch) isUnused(id eventstore.MessageID) bool {
+func (m *unusedLogIDs) isUnused(id eventstore.MessageID) bool {
 	p := eventstore.Position(id)
 	return p < m.droppedBefore || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
 }
 
-// matchLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
-func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
+// lookUpMessagesInLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
+func (plan *ErasurePlan) lookUpMessagesInLog(ctx context.Context, log ErasingLog) error {
 	lost, positions := map[eventstore.Position]*PlannedMessage{}, make([]eventstore.Position, len(plan.Messages))
 	for i := range plan.Messages {
 		positions[i] = eventstore.Position(plan.Messages[i].MessageID)
@@ -160,14 +160,14 @@ func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
 	if err != nil {
 		return err
 	}
-	plan.match.droppedBefore = min(begin, cmp.Or(reused, begin))
+	plan.unusedIDs.droppedBefore = min(begin, cmp.Or(reused, begin))
 	missing, err := writer.ReadExtent(ctx, log)
 	if err != nil {
 		return err
 	}
-	plan.match.skipped = missing.Undone
+	plan.unusedIDs.skipped = missing.Undone
 	for _, m := range lost {
-		m.Lost, m.Foreign = true, m.Foreign || !plan.match.isUnused(m.MessageID)
+		m.Lost, m.Foreign = true, m.Foreign || !plan.unusedIDs.isUnused(m.MessageID)
 	}
 	return nil
 }

@@ -17,16 +17,16 @@ import (
 	"leat/eventstore/wire"
 )
 
-// planDropped adds to x the erasure edits for events that exist only in the archive (positions <= dropped), which an
+// planArchiveOnlyEdits adds to x the erasure edits for events that exist only in the archive (positions <= dropped), which an
 // erasure in the log cannot see. The edits remove data related to the messages in ids, and other data that matches the
 // selection. r may be nil. Otherwise the search follows and extends its residues, and sets its damage.
-func (w *Session) planDropped(
+func (w *Session) planArchiveOnlyEdits(
 	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection, r *Request,
 ) (left Leftovers, err error) {
 	if len(w.Manifest.Files) == 0 || dropped < w.Manifest.Files[0].From {
 		return left, nil
 	}
-	s := &relatedSearch{recorded: x, selection: selection, ids: ids, blocks: map[lookup.Fragment]bool{}}
+	s := &relatedSearch{recordedErasures: x, selection: selection, ids: ids, blocks: map[lookup.Fragment]bool{}}
 	if r != nil {
 		s.residues = r.Residues
 	}
@@ -34,7 +34,7 @@ func (w *Session) planDropped(
 	if err != nil {
 		return left, err
 	}
-	if w.unapplied.Add(damage); r != nil {
+	if w.unerasedDamagedFiles.Add(damage); r != nil {
 		all := map[erasure.Residue]bool{}
 		for _, residue := range append(s.Residues(math.MaxInt64), r.Residues...) {
 			all[residue] = true
@@ -67,23 +67,23 @@ func (w *Session) planDropped(
 // erasure.Subject, in log order. A finding can make other blocks relevant, including earlier ones, so it repeats until
 // no blocks are added.
 type relatedSearch struct {
-	recorded  *erasures
-	selection erasure.Selection
-	ids       []eventstore.MessageID // in ascending order
-	residues  []erasure.Residue      // links that an earlier attempt has already erased from the messages
-	blocks    map[lookup.Fragment]bool
-	heldKeys  []erasure.Key
+	recordedErasures *erasures
+	selection        erasure.Selection
+	ids              []eventstore.MessageID // in ascending order
+	residues         []erasure.Residue      // links that an earlier attempt has already erased from the messages
+	blocks           map[lookup.Fragment]bool
+	keysStillInUse   []erasure.Key
 
 	// State of the most recent pass.
 	*erasure.Subject
-	requests             map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
+	erasedAppendTimes    map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
 	streamsWithProducers map[string]bool        // the streams that have producers
-	claims               []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
+	deliveryTimestamps   []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
 	sharedHeaderOrigins  []eventstore.MessageID // origin IDs of copies that share their stored headers with a message being erased
 }
 
 func (s *relatedSearch) run(archive *lookup.Snapshot) error {
-	for position, edits := range s.recorded.edits { // schedule data that the log has erased must also be erased everywhere else
+	for position, edits := range s.recordedErasures.edits { // schedule data that the log has erased must also be erased everywhere else
 		if slices.ContainsFunc(edits, func(d *erasure.Edit) bool { return d.Op == erasure.OpData }) {
 			if err := lookup.AddBlocks(archive, lookup.Search{Low: position, High: position, May: func(*index.Keys) bool { return true }}, s.blocks); err != nil {
 				return err
@@ -95,10 +95,10 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 	if err := lookup.AddBlocks(archive, lookup.Search{Low: first, High: archive.Last, May: arrivals}, s.blocks); err != nil {
 		return err
 	}
-	if err := s.replay(archive); err != nil {
+	if err := s.replayBlocks(archive); err != nil {
 		return err
 	}
-	if err := s.holdKeys(archive); err != nil {
+	if err := s.preserveKeysInUse(archive); err != nil {
 		return err
 	}
 	for {
@@ -106,7 +106,7 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.fileFilter()}, s.blocks); err != nil || len(s.blocks) == known {
 			return err
 		}
-		if err := s.replay(archive); err != nil {
+		if err := s.replayBlocks(archive); err != nil {
 			return err
 		}
 	}
@@ -121,29 +121,29 @@ func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 		}
 	}
 	slices.Sort(named)
-	slices.Sort(s.claims)
+	slices.Sort(s.deliveryTimestamps)
 	traced, produced := index.MayTrace(s.Traces()), index.ChannelKeys(slices.Collect(maps.Keys(streams)))
 	return func(k *index.Keys) bool {
-		return index.HasAny(k.Named, named...) || index.HasAny(k.Arrivals, produced...) || index.HasAny(index.Spans{{k.Earliest, k.Latest}}, s.claims...) || traced(k)
+		return index.HasAny(k.Named, named...) || index.HasAny(k.Arrivals, produced...) || index.HasAny(index.Spans{{k.Earliest, k.Latest}}, s.deliveryTimestamps...) || traced(k)
 	}
 }
 
-// replay replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
+// replayBlocks replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
 // to erase.
-func (s *relatedSearch) replay(archive *lookup.Snapshot) error {
-	s.Subject, s.requests, s.streamsWithProducers, s.claims, s.sharedHeaderOrigins = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
+func (s *relatedSearch) replayBlocks(archive *lookup.Snapshot) error {
+	s.Subject, s.erasedAppendTimes, s.streamsWithProducers, s.deliveryTimestamps, s.sharedHeaderOrigins = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
 	s.Add(s.ids...)
 	for _, r := range s.residues {
 		s.AddResidue(r)
 	}
-	s.ErasedBefore(s.recorded.ids()...)
-	for _, k := range s.heldKeys {
+	s.ErasedBefore(s.recordedErasures.ids()...)
+	for _, k := range s.keysStillInUse {
 		s.Hold(k)
 	}
-	return lookup.EachIn(archive, s.blocks, s.learn)
+	return lookup.EachIn(archive, s.blocks, s.observeEvent)
 }
 
-func (s *relatedSearch) learn(e *wire.Event, limited bool) error {
+func (s *relatedSearch) observeEvent(e *wire.Event, limited bool) error {
 	switch kind := eventstore.Kind(e.Kind); kind {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
 		id := eventstore.MessageID(e.Position)
@@ -151,9 +151,9 @@ func (s *relatedSearch) learn(e *wire.Event, limited bool) error {
 			s.ErasedBefore(id)
 		}
 		if s.Has(id) {
-			s.requests[e.Channel] = e.At
-		} else if !e.At.Equal(s.requests[e.Channel]) {
-			delete(s.requests, e.Channel)
+			s.erasedAppendTimes[e.Channel] = e.At
+		} else if !e.At.Equal(s.erasedAppendTimes[e.Channel]) {
+			delete(s.erasedAppendTimes, e.Channel)
 		}
 		if kind == eventstore.MessageCopied && len(e.Headers) > 0 && s.Concerns(e) {
 			s.sharedHeaderOrigins = append(s.sharedHeaderOrigins, e.Origins...)
@@ -162,26 +162,26 @@ func (s *relatedSearch) learn(e *wire.Event, limited bool) error {
 		return nil
 	case eventstore.ProducerAdvanced:
 		s.streamsWithProducers[e.Channel] = true
-		if _, blamed := s.requests[e.Channel]; blamed {
+		if _, blamed := s.erasedAppendTimes[e.Channel]; blamed {
 			s.Blame(e)
 		}
 	default:
 	}
 	before := *e
-	changed, err := s.recorded.apply(e, limited)
+	changed, err := s.recordedErasures.apply(e, limited)
 	if changed {
 		s.Follow(&before, e)
 	}
 	if e.Kind == string(eventstore.MessageDelivered) && s.Concerns(e) {
-		s.claims = append(s.claims, e.At.UnixMicro())
+		s.deliveryTimestamps = append(s.deliveryTimestamps, e.At.UnixMicro())
 	}
 	s.Learn(e, limited)
 	return err
 }
 
-// holdKeys preserves the routing keys that other messages still use. It stops at the first such message, so a common
+// preserveKeysInUse preserves the routing keys that other messages still use. It stops at the first such message, so a common
 // key is cheap.
-func (s *relatedSearch) holdKeys(archive *lookup.Snapshot) error {
+func (s *relatedSearch) preserveKeysInUse(archive *lookup.Snapshot) error {
 	open := s.Keys()
 	var terms []index.Term // nil: must be recomputed
 	may := func(k *index.Keys) bool {
@@ -203,11 +203,11 @@ func (s *relatedSearch) holdKeys(archive *lookup.Snapshot) error {
 		}
 		for i, name := range erasure.KeysOf(e) {
 			k := erasure.Key{Channel: e.Channel, Name: name}
-			erased := s.Has(e.Messages[i]) || i < len(origins) && s.recorded.messages[origins[i]] > 0
+			erased := s.Has(e.Messages[i]) || i < len(origins) && s.recordedErasures.messages[origins[i]] > 0
 			if !erased && !s.Holds(k) && (open[k] || s.selection.SelectsKey(k)) {
 				s.Hold(k)
 				delete(open, k)
-				s.heldKeys, terms = append(s.heldKeys, k), nil
+				s.keysStillInUse, terms = append(s.keysStillInUse, k), nil
 			}
 		}
 		return true, nil

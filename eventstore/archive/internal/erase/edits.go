@@ -125,11 +125,11 @@ func (left Leftovers) erase(ctx context.Context, log ErasingSource, actor, reaso
 	return log.Erase(ctx, actor, reason, left.Copies, left.Keys)
 }
 
-// redact rewrites file i by calling edit on its events, and destroys the salts of the replaced values. edit gets
+// redactFile rewrites file i by calling edit on its events, and destroys the salts of the replaced values. edit gets
 // limited=true for an event sealed by an earlier release, and may then erase only its payload and headers. The old file
 // is kept until the manifest lists the new one. The log records the new file's digest, and the proofs of erasure for
 // the messages that it no longer has (positions <= dropped).
-func redact(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, i int, last, dropped eventstore.Position,
+func redactFile(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, i int, last, dropped eventstore.Position,
 	edit func(e *wire.Event, limited bool) (changed bool),
 ) error {
 	old := m.Files[i]

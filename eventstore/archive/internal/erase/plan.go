@@ -38,9 +38,9 @@ func (r *Selection) check() error {
 	return nil
 }
 
-// erasure converts r to an erasure.Selection, which is used to find matching data outside messages, such as in
+// toErasureSelection converts r to an erasure.Selection, which is used to find matching data outside messages, such as in
 // schedules.
-func (r *Selection) erasure() erasure.Selection {
+func (r *Selection) toErasureSelection() erasure.Selection {
 	selection := erasure.Selection{RoutingKey: r.RoutingKey, Headers: erasure.ParseHeaders(r.Headers)}
 	if r.Channel != "" {
 		selection.Channels = []string{r.Channel}
@@ -67,7 +67,7 @@ type ErasurePlan struct {
 	selected   []eventstore.MessageID // messages that match the selection, including those already erased
 	relatedIDs []eventstore.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
 	searchedTo eventstore.Position    // the end of the archive when it was searched
-	match      logMatch
+	unusedIDs  unusedLogIDs
 }
 
 // PlannedMessage is a message of an ErasurePlan.
@@ -81,9 +81,9 @@ type PlannedMessage struct {
 	at time.Time
 }
 
-// listedEffects is the maximum number of effects (messages caused by the selected ones) in a plan that lists them
+// maxListedEffects is the maximum number of effects (messages caused by the selected ones) in a plan that lists them
 // without erasing them.
-const listedEffects = 10_000
+const maxListedEffects = 10_000
 
 // Plan finds the messages of an erasure. With list, it includes effects that the selection does not erase.
 func Plan(ctx context.Context, r *lookup.Reader, selection Selection, list bool) (plan *ErasurePlan, err error) {
@@ -94,7 +94,7 @@ func Plan(ctx context.Context, r *lookup.Reader, selection Selection, list bool)
 	err = r.Read(ctx, func(s *lookup.Snapshot) error {
 		plan = &ErasurePlan{selection: selection}
 		last := min(s.Last, cmp.Or(selection.To, s.Last))
-		if err := plan.extend(s, last, lookup.Interrupted(s), list); err != nil {
+		if err := plan.extendSearchTo(s, last, lookup.Interrupted(s), list); err != nil {
 			return err
 		}
 		plan.Damaged = skipped()
@@ -123,11 +123,11 @@ func (plan *ErasurePlan) includes(id eventstore.MessageID) bool {
 	return found
 }
 
-// extend adds to the plan the matching messages between the end of its previous search and the position last. It then
+// extendSearchTo adds to the plan the matching messages between the end of its previous search and the position last. It then
 // collects again the selected messages' relatives (corrections, and partial copies in forked streams) and the messages
 // that they caused. For the IDs in the others parameter, it collects only relatives.
-func (plan *ErasurePlan) extend(s *lookup.Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
-	p := &planner{Snapshot: s, found: map[eventstore.MessageID]*PlannedMessage{}}
+func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
+	p := &planner{Snapshot: s, messagesByID: map[eventstore.MessageID]*PlannedMessage{}}
 	more, err := p.search(&plan.selection, plan.searchedTo+1, last)
 	if err != nil {
 		return err
@@ -136,18 +136,18 @@ func (plan *ErasurePlan) extend(s *lookup.Snapshot, last eventstore.Position, ot
 	if err := p.add(plan.selected, false); err != nil {
 		return err
 	}
-	for len(p.causes) > 0 && (plan.selection.WithEffects || list) && !plan.Truncated {
-		if err := p.addEffects(last, plan.selection.WithEffects); err != nil {
+	for len(p.pendingCauseIDs) > 0 && (plan.selection.WithEffects || list) && !plan.Truncated {
+		if err := p.addCausedMessages(last, plan.selection.WithEffects); err != nil {
 			return err
 		}
-		plan.Truncated = !plan.selection.WithEffects && p.effects > listedEffects
+		plan.Truncated = !plan.selection.WithEffects && p.causedMessageCount > maxListedEffects
 	}
 	if err := p.add(others, false); err != nil {
 		return err
 	}
-	plan.Messages, plan.relatedIDs = nil, slices.Sorted(maps.Keys(p.found))
+	plan.Messages, plan.relatedIDs = nil, slices.Sorted(maps.Keys(p.messagesByID))
 	for _, id := range plan.relatedIDs {
-		if m := p.found[id]; m != nil {
+		if m := p.messagesByID[id]; m != nil {
 			plan.Messages = append(plan.Messages, *m)
 		}
 	}
@@ -157,15 +157,15 @@ func (plan *ErasurePlan) extend(s *lookup.Snapshot, last eventstore.Position, ot
 // planner uses the archive's indexes to find the messages of an ErasurePlan.
 type planner struct {
 	*lookup.Snapshot
-	found   map[eventstore.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
-	causes  []eventstore.MessageID                   // messages and copies still to be searched for the messages that they caused
-	effects int
+	messagesByID       map[eventstore.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
+	pendingCauseIDs    []eventstore.MessageID                   // messages and copies still to be searched for the messages that they caused
+	causedMessageCount int
 }
 
 // search returns the origin IDs of the messages between positions low and high that match the selection r.
 func (p *planner) search(r *Selection, low, high eventstore.Position) (origins []eventstore.MessageID, err error) {
 	ids, headers := slices.Sorted(slices.Values(r.MessageIDs)), erasure.ParseHeaders(r.Headers)
-	q := lookup.Search{Low: low, High: high, May: index.MayArrive(r.erasure().Channels, r.RoutingKey)}
+	q := lookup.Search{Low: low, High: high, May: index.MayArrive(r.toErasureSelection().Channels, r.RoutingKey)}
 	if r.MessageIDs != nil {
 		q.May = func(k *index.Keys) bool { return len(k.Arrivals) > 0 && index.HasAny(k.Named, ids...) }
 	}
@@ -199,7 +199,7 @@ func (p *planner) search(r *Selection, low, high eventstore.Position) (origins [
 func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
 	for {
 		ids = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id eventstore.MessageID) bool {
-			_, known := p.found[id]
+			_, known := p.messagesByID[id]
 			return known || id == 0
 		})
 		if len(ids) == 0 {
@@ -217,20 +217,20 @@ func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
 func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relatives []eventstore.MessageID, err error) {
 	places := map[erasure.Place][]eventstore.Position{} // events by stream name and offset; several if the name was reused
 	arrive := func(e *wire.Event, i int) {
-		if p.causes = append(p.causes, e.Messages[i]); e.Offset != nil {
+		if p.pendingCauseIDs = append(p.pendingCauseIDs, e.Messages[i]); e.Offset != nil {
 			place := erasure.Place{Channel: e.Channel, Offset: int64(*e.Offset) + int64(i)}
 			places[place] = append(places[place], e.Position)
 		}
 	}
 	for _, id := range ids {
 		e, err := p.Event(eventstore.Position(id))
-		if p.found[id] = nil; err != nil {
+		if p.messagesByID[id] = nil; err != nil {
 			return nil, err
 		} else if e == nil || e.Kind != string(eventstore.MessagePublished) || len(e.Messages) == 0 {
 			continue
 		}
 		if !eventdata.IsErased(e) {
-			p.found[id] = &PlannedMessage{MessageID: id, Channel: e.Channel, Effect: effect, at: e.At}
+			p.messagesByID[id] = &PlannedMessage{MessageID: id, Channel: e.Channel, Effect: effect, at: e.At}
 			lookup.Keep(p.Snapshot, e.Position)
 		}
 		arrive(e, 0)
@@ -251,12 +251,12 @@ func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relati
 	if err != nil || len(places) == 0 {
 		return relatives, err
 	}
-	parts, err := p.partsOf(places, eventstore.Position(ids[0]))
+	parts, err := p.findForkCopies(places, eventstore.Position(ids[0]))
 	return append(relatives, parts...), err
 }
 
-// partsOf returns the partial copies that Durable Streams forks have made of the messages at the given offsets.
-func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low eventstore.Position) (parts []eventstore.MessageID, err error) {
+// findForkCopies returns the partial copies that Durable Streams forks have made of the messages at the given offsets.
+func (p *planner) findForkCopies(places map[erasure.Place][]eventstore.Position, low eventstore.Position) (parts []eventstore.MessageID, err error) {
 	names := map[string]bool{}
 	for place := range places {
 		names[place.Channel] = true
@@ -289,21 +289,21 @@ func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low ev
 	return parts, err
 }
 
-// addEffects extends the plan by one level of causation: it adds the messages, up to the position last, that were
+// addCausedMessages extends the plan by one level of causation: it adds the messages, up to the position last, that were
 // directly caused by those queued in p.causes. Unless all is true, it fetches only enough to exceed the listing limit,
-// listedEffects.
-func (p *planner) addEffects(last eventstore.Position, all bool) error {
-	limit := listedEffects + 1 + len(p.found) // leave room for results that the plan already contains
+// maxListedEffects.
+func (p *planner) addCausedMessages(last eventstore.Position, all bool) error {
+	limit := maxListedEffects + 1 + len(p.messagesByID) // leave room for results that the plan already contains
 	if all {
 		limit = int(p.Last)
 	}
-	effects, err := p.Effects(p.causes, last, limit)
+	effects, err := p.Effects(p.pendingCauseIDs, last, limit)
 	if err != nil {
 		return err
 	}
-	known := len(p.found)
-	p.causes = nil
+	known := len(p.messagesByID)
+	p.pendingCauseIDs = nil
 	err = p.add(effects, true)
-	p.effects += len(p.found) - known
+	p.causedMessageCount += len(p.messagesByID) - known
 	return err
 }

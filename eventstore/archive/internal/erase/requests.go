@@ -71,28 +71,28 @@ func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, 
 // file changes, because after an interruption that record is the only way to find the messages.
 type batch struct {
 	*Session
-	log         ErasingSource // nil if the source cannot erase; the caller then gets the Leftovers
-	requests    []*Request
-	previousEnd eventstore.Position // the archive's last position before this batch archived new events
-	dropped     eventstore.Position
+	log              ErasingSource // nil if the source cannot erase; the caller then gets the Leftovers
+	requests         []*Request
+	endBeforeCatchUp eventstore.Position // the archive's last position before this batch archived new events
+	droppedTo        eventstore.Position
 }
 
 // execute executes erasure requests, and returns those that are complete in all files. A failed request does not stop
 // the others. One that may reach into a damaged file is applied to the intact files, and stays pending.
 func (w *Session) execute(ctx context.Context, log ErasingSource, requests []*Request) (done []*Request, err error) {
-	b := &batch{Session: w, log: log, requests: requests, previousEnd: w.Manifest.Last()}
+	b := &batch{Session: w, log: log, requests: requests, endBeforeCatchUp: w.Manifest.Last()}
 	if len(w.Manifest.Files) == 0 { // nothing to erase: the first files will be copied from the already erased log
 		return slices.DeleteFunc(slices.Clone(requests), func(r *Request) bool { return !r.Due }), nil
 	}
-	if err := b.catchUp(ctx); err != nil { // this also rejects another log's archive, whose IDs refer to different messages
+	if err := b.archiveNewEvents(ctx); err != nil { // this also rejects another log's archive, whose IDs refer to different messages
 		return nil, err
 	}
-	if b.dropped, err = writer.LastDropped(ctx, log); err != nil {
+	if b.droppedTo, err = writer.LastDropped(ctx, log); err != nil {
 		return nil, err
 	}
 	var failures []error
 	for _, r := range requests {
-		if err := b.record(ctx, r); err != nil {
+		if err := b.planAndEraseInLog(ctx, r); err != nil {
 			if failures = append(failures, err); affectsAllRequests(ctx, err) {
 				return nil, errors.Join(failures...)
 			}
@@ -100,7 +100,7 @@ func (w *Session) execute(ctx context.Context, log ErasingSource, requests []*Re
 			done = append(done, r)
 		}
 	}
-	if err := b.apply(ctx, done); layout.IsDamage(err) {
+	if err := b.applyToFiles(ctx, done); layout.IsDamage(err) {
 		failures = append(failures, err)
 	} else if err != nil { // after a failed rewrite, only the next run's cleanup can ensure that the old file is gone
 		return nil, errors.Join(append(failures, err)...)
@@ -110,7 +110,7 @@ func (w *Session) execute(ctx context.Context, log ErasingSource, requests []*Re
 		return r.damage != nil
 	})
 	if err = joinDamage(failures); err != nil { // verification needs the erasures' events, which a failed run would not archive
-		if failure := b.catchUp(ctx); failure != nil {
+		if failure := b.archiveNewEvents(ctx); failure != nil {
 			return nil, errors.Join(err, failure)
 		}
 	}
@@ -134,9 +134,9 @@ func affectsAllRequests(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, storage.ErrUnavailable)
 }
 
-// seal extends the log's hash chain over all committed events. An open transaction would keep later events, including
+// sealLog extends the log's hash chain over all committed events. An open transaction would keep later events, including
 // erasures, out of the chain. So seal reads to the end of the log, which waits for that transaction or fails with Busy.
-func (b *batch) seal(ctx context.Context) error {
+func (b *batch) sealLog(ctx context.Context) error {
 	sealed, err := b.log.Seal(ctx)
 	if err == nil {
 		err = b.log.Copy(ctx, io.Discard, sealed+1, 0, false)
@@ -147,21 +147,21 @@ func (b *batch) seal(ctx context.Context) error {
 	return err
 }
 
-func (b *batch) catchUp(ctx context.Context) (err error) {
-	if err = b.seal(ctx); err == nil {
+func (b *batch) archiveNewEvents(ctx context.Context) (err error) {
+	if err = b.sealLog(ctx); err == nil {
 		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir, b.Manifest.LastFormat(), func(_, _ eventstore.Position) {})
 	}
 	return err
 }
 
-// record plans a request, and has the log erase any of its messages that it has not yet recorded as erased.
-func (b *batch) record(ctx context.Context, r *Request) error {
-	if r.plan == nil && b.dropped < b.Manifest.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
+// planAndEraseInLog plans a request, and has the log erase any of its messages that it has not yet recorded as erased.
+func (b *batch) planAndEraseInLog(ctx context.Context, r *Request) error {
+	if r.plan == nil && b.droppedTo < b.Manifest.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
 		return nil
 	} else if r.plan == nil {
 		r.plan = &ErasurePlan{selection: r.Selection, selected: r.Selected}
 	}
-	events, _, err := b.pending(ctx, b.previousEnd)
+	events, _, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
 	if err != nil {
 		return err
 	}
@@ -171,12 +171,12 @@ func (b *batch) record(ctx context.Context, r *Request) error {
 		for _, id := range events[i].Messages {
 			recorded[id] = true
 		}
-		if r.spans(&events[i]) {
+		if r.wasRunningAt(&events[i]) {
 			inLog = append(inLog, events[i].Messages...)
 		}
 	}
 	damage, err := b.ReadIntact(ctx, func(s *lookup.Snapshot) error {
-		if err := r.plan.extend(s, r.Last, inLog, false); err != nil {
+		if err := r.plan.extendSearchTo(s, r.Last, inLog, false); err != nil {
 			return fmt.Errorf("find the messages to erase: %w", err)
 		}
 		r.plannedIDs = Targets(r.plan)
@@ -189,7 +189,7 @@ func (b *batch) record(ctx context.Context, r *Request) error {
 	r.damage = errors.Join(r.plan.Damaged, damage)
 	var ids []eventstore.MessageID
 	for _, m := range r.plan.Messages { // skip messages that the erasure still running in the log will erase and count itself
-		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.dropped) {
+		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.droppedTo) {
 			ids = append(ids, m.MessageID)
 		}
 	}
@@ -204,14 +204,14 @@ func (b *batch) eraseInLog(ctx context.Context, r *Request, left Leftovers) erro
 	if err := left.erase(ctx, b.log, r.Actor, r.Reason); err != nil {
 		return err
 	}
-	return b.seal(ctx)
+	return b.sealLog(ctx)
 }
 
-// apply rewrites the intact files for the given requests and for all erasures in the log. It sets the damage of the
+// applyToFiles rewrites the intact files for the given requests and for all erasures in the log. It sets the damage of the
 // requests that it cannot complete.
-func (b *batch) apply(ctx context.Context, requests []*Request) error {
+func (b *batch) applyToFiles(ctx context.Context, requests []*Request) error {
 	x := newErasures()
-	rest, last, err := b.addPending(ctx, x, 0)
+	rest, last, err := b.addPendingErasures(ctx, x, 0)
 	if err != nil {
 		return err
 	}
@@ -227,7 +227,7 @@ func (b *batch) apply(ctx context.Context, requests []*Request) error {
 		if len(ids) == 0 && len(requests) > 0 && !slices.Contains(requests, r) {
 			continue
 		}
-		if r.leftovers, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure(), r); err != nil {
+		if r.leftovers, err = b.planArchiveOnlyEdits(ctx, b.droppedTo, x, ids, r.Selection.toErasureSelection(), r); err != nil {
 			return err
 		}
 		if err := b.eraseInLog(ctx, r, r.leftovers); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
@@ -237,12 +237,12 @@ func (b *batch) apply(ctx context.Context, requests []*Request) error {
 			handled[id] = true
 		}
 	}
-	if rest, last, err = b.addPending(ctx, x, last); err != nil {
+	if rest, last, err = b.addPendingErasures(ctx, x, last); err != nil {
 		return err
 	}
 	if rest = slices.DeleteFunc(rest, func(id eventstore.MessageID) bool { return handled[id] }); len(rest) > 0 {
 		slices.Sort(rest)
-		if _, err := b.planDropped(ctx, b.dropped, x, rest, erasure.Selection{}, nil); err != nil {
+		if _, err := b.planArchiveOnlyEdits(ctx, b.droppedTo, x, rest, erasure.Selection{}, nil); err != nil {
 			return err
 		}
 	}
@@ -253,17 +253,17 @@ func (b *batch) apply(ctx context.Context, requests []*Request) error {
 			}
 		}
 	}
-	if err := b.rewriteAll(ctx, b.From, x, last, b.dropped); err != nil {
+	if err := b.rewriteAll(ctx, b.From, x, last, b.droppedTo); err != nil {
 		return err
 	}
-	return cmp.Or(b.markDamagedRequests(ctx, requests), b.advance(last))
+	return cmp.Or(b.markDamagedRequests(ctx, requests), b.markErasedUpTo(last))
 }
 
 // markDamagedRequests sets the damage of the requests whose erasures in the log may be among those that a damaged file lacks.
 // These may stem from an earlier attempt at a request, because the log does not record an edit twice.
 func (b *batch) markDamagedRequests(ctx context.Context, requests []*Request) error {
-	for _, damage := range b.unapplied.List() {
-		events, _, err := b.pending(ctx, b.previousEnd)
+	for _, damage := range b.unerasedDamagedFiles.List() {
+		events, _, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
 		if err != nil {
 			return err
 		}
@@ -278,7 +278,7 @@ func (b *batch) markDamagedRequests(ctx context.Context, requests []*Request) er
 			}
 			for _, r := range requests {
 				key := eventdata.OrZero(r.Selection.RoutingKey)
-				if r.owns(&events[i]) || r.Selection.MessageIDs == nil && (key == "" || summary == nil || summary.MayHaveTerm(index.KeyTerms(key))) {
+				if r.mayOwnErasureEvent(&events[i]) || r.Selection.MessageIDs == nil && (key == "" || summary == nil || summary.MayHaveTerm(index.KeyTerms(key))) {
 					r.damage = errors.Join(r.damage, layout.ErrDamaged(damage))
 				}
 			}
@@ -287,10 +287,10 @@ func (b *batch) markDamagedRequests(ctx context.Context, requests []*Request) er
 	return nil
 }
 
-// addPending adds the erasures after a position that may not be applied to the files yet. It returns their messages, and
+// addPendingErasures adds the erasures after a position that may not be applied to the files yet. It returns their messages, and
 // the last position examined.
-func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
-	events, last, err := b.pending(ctx, b.previousEnd)
+func (b *batch) addPendingErasures(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
+	events, last, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
 	for i := 0; err == nil && i < len(events); i++ {
 		if e := &events[i]; e.Position > after {
 			ids, err = append(ids, e.Messages...), x.addEvent(e)
@@ -299,12 +299,12 @@ func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Po
 	return ids, last, err
 }
 
-// spans reports whether a message.erased event was appended while the request was running in the log.
-func (r *Request) spans(e *wire.Event) bool {
+// wasRunningAt reports whether a message.erased event was appended while the request was running in the log.
+func (r *Request) wasRunningAt(e *wire.Event) bool {
 	return e.Position > r.Last && (r.DueAt.IsZero() || !e.At.After(r.DueAt))
 }
 
-// owns reports whether a message.erased event may belong to the request.
-func (r *Request) owns(e *wire.Event) bool {
-	return r.spans(e) || r.plan != nil && slices.ContainsFunc(e.Messages, r.plan.includes)
+// mayOwnErasureEvent reports whether a message.erased event may belong to the request.
+func (r *Request) mayOwnErasureEvent(e *wire.Event) bool {
+	return r.wasRunningAt(e) || r.plan != nil && slices.ContainsFunc(e.Messages, r.plan.includes)
 }

@@ -24,7 +24,7 @@ type Session struct {
 	Manifest *layout.Manifest // set once the archive is locked
 
 	// The damaged files that may hold something of the erasures that the log has recorded. Those stay pending.
-	unapplied layout.DamageList
+	unerasedDamagedFiles layout.DamageList
 }
 
 // NewSession starts a session that only reads until its Manifest is set.
@@ -54,8 +54,8 @@ func (w *Session) ReadIntact(ctx context.Context, use func(*lookup.Snapshot) err
 func ApplySelection(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, r *Selection) (_ Leftovers, err error) {
 	b, selected := newBatch(m, from, dir, m.Last()), &Request{Selection: *r}
 	defer b.Close()
-	if b.dropped, err = writer.LastDropped(ctx, from); err == nil {
-		err = b.apply(ctx, []*Request{selected})
+	if b.droppedTo, err = writer.LastDropped(ctx, from); err == nil {
+		err = b.applyToFiles(ctx, []*Request{selected})
 	}
 	return selected.leftovers, err
 }
@@ -65,35 +65,35 @@ func ApplySelection(ctx context.Context, m *layout.Manifest, from writer.Source,
 func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) error {
 	b := newBatch(m, from, dir, since)
 	defer b.Close()
-	events, last, err := b.pending(ctx, since)
+	events, last, err := b.pendingErasureEvents(ctx, since)
 	if err != nil {
 		return err
 	} else if len(events) == 0 {
-		return b.advance(last)
+		return b.markErasedUpTo(last)
 	}
-	if b.dropped, err = writer.LastDropped(ctx, from); err != nil {
+	if b.droppedTo, err = writer.LastDropped(ctx, from); err != nil {
 		return err
 	}
-	return b.apply(ctx, nil)
+	return b.applyToFiles(ctx, nil)
 }
 
 func newBatch(m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) *batch {
 	log, _ := from.(ErasingSource)
-	return &batch{Session: Locked(m, from, dir), log: log, previousEnd: since}
+	return &batch{Session: Locked(m, from, dir), log: log, endBeforeCatchUp: since}
 }
 
-// advance notes that the erasures up to a position are applied, unless a damaged file has prevented that.
-func (w *Session) advance(last eventstore.Position) error {
-	if err := w.unapplied.Err(); err != nil || w.Manifest.Erased == last {
+// markErasedUpTo notes that the erasures up to a position are applied, unless a damaged file has prevented that.
+func (w *Session) markErasedUpTo(last eventstore.Position) error {
+	if err := w.unerasedDamagedFiles.Err(); err != nil || w.Manifest.Erased == last {
 		return err
 	}
 	w.Manifest.Erased = last
 	return w.Manifest.SaveEnd(w.Dir)
 }
 
-// pending returns the message.erased events that may not be applied to the files yet, and the last position examined.
+// pendingErasureEvents returns the message.erased events that may not be applied to the files yet, and the last position examined.
 // Events after since are read from the log.
-func (w *Session) pending(ctx context.Context, since eventstore.Position) (events []wire.Event, last eventstore.Position, err error) {
+func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Position) (events []wire.Event, last eventstore.Position, err error) {
 	if last = max(w.Manifest.Last(), w.Manifest.Erased); w.Manifest.Erased < since && len(w.Manifest.Files) > 0 { // an earlier run was interrupted before it applied its erasures
 		err = w.Reader.ReadAt(ctx, w.Manifest, func(s *lookup.Snapshot) error {
 			return lookup.Each(s, lookup.Search{Low: w.Manifest.Erased + 1, High: since, May: (*index.Keys).MayErase}, func(e *wire.Event) (bool, error) {
@@ -124,7 +124,7 @@ func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures,
 	damage, err := w.ReadIntact(ctx, func(s *lookup.Snapshot) (err error) {
 		var changing []eventstore.Position
 		for _, p := range x.positions() {
-			if changes, err := x.changes(s, p); err != nil {
+			if changes, err := x.changesEventAt(s, p); err != nil {
 				return fmt.Errorf("erase at position %d: %w", p, err)
 			} else if changes {
 				changing = append(changing, p)
@@ -133,13 +133,13 @@ func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures,
 		changed, err = lookup.VerifyFiles(s, changing)
 		return err
 	})
-	w.unapplied.Add(damage)
+	w.unerasedDamagedFiles.Add(damage)
 	for _, i := range slices.Backward(changed) {
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			break
 		}
 		name := w.Manifest.Files[i].Name
-		err = redact(ctx, w.Manifest, to, w.Dir, i, last, dropped, func(e *wire.Event, limited bool) bool {
+		err = redactFile(ctx, w.Manifest, to, w.Dir, i, last, dropped, func(e *wire.Event, limited bool) bool {
 			changed, _ := x.apply(e, limited) // cannot fail: the same call has just succeeded
 			return changed
 		})
@@ -150,8 +150,8 @@ func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures,
 	return err
 }
 
-// changes reports whether the erasures change the event at a position.
-func (x *erasures) changes(s *lookup.Snapshot, p eventstore.Position) (bool, error) {
+// changesEventAt reports whether the erasures change the event at a position.
+func (x *erasures) changesEventAt(s *lookup.Snapshot, p eventstore.Position) (bool, error) {
 	e, err := s.Event(p)
 	if e == nil {
 		return false, err

@@ -57,7 +57,7 @@ func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]b
 			b.add(e, terms)
 		}
 		if b.Events > 0 && (e == nil || size >= codec.BlockBytes) {
-			b.shrink(blockSpans)
+			b.limitSpans(maxSpansPerBlock)
 			if b.Terms = NewFilter(terms, BlockFilterBits, b.Earliest); len(ofFile) <= FileFilterTerms {
 				maps.Copy(ofFile, terms)
 			}
@@ -77,7 +77,7 @@ func (x *Index) Summary() *Keys {
 	for i := range x.Blocks {
 		all.merge(&x.Blocks[i].Keys)
 	}
-	all.shrink(fileSpans)
+	all.limitSpans(maxSpansPerFile)
 	all.Terms = x.Terms
 	return all
 }
@@ -149,9 +149,9 @@ func MayTrace(t erasure.Traces) func(*Keys) bool {
 // Index summaries store sets of IDs and hashes as ranges. These are the maximum ranges per set for a block and for a
 // file, and the gap below which neighbouring ranges are always merged.
 const (
-	blockSpans = 64
-	fileSpans  = 32
-	minGap     = 64
+	maxSpansPerBlock = 64
+	maxSpansPerFile  = 32
+	spanMergeGap     = 64
 )
 
 // ChannelKey returns the hash of a channel's name.
@@ -223,7 +223,7 @@ func (k *Keys) addTimes(earliest, latest int64) {
 	k.Earliest, k.Latest = min(cmp.Or(k.Earliest, earliest), earliest), max(k.Latest, latest)
 }
 
-func (k *Keys) sets() []*Spans {
+func (k *Keys) spanSets() []*Spans {
 	return []*Spans{&k.Named, &k.Causes, &k.Arrivals, &k.Settings, &k.Trims, &k.Origins, &k.Forks, &k.Streams}
 }
 
@@ -231,15 +231,15 @@ func (k *Keys) sets() []*Spans {
 func (k *Keys) merge(other *Keys) {
 	k.Version, k.Topics, k.Erasures, k.Blanks = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures, k.Blanks || other.Blanks
 	k.addTimes(other.Earliest, other.Latest)
-	more := other.sets()
-	for i, set := range k.sets() {
+	more := other.spanSets()
+	for i, set := range k.spanSets() {
 		*set = append(*set, *more[i]...)
 	}
 }
 
-func (k *Keys) shrink(most int) {
-	for _, set := range k.sets() {
-		set.shrink(most)
+func (k *Keys) limitSpans(most int) {
+	for _, set := range k.spanSets() {
+		set.mergeToLimit(most)
 	}
 }
 
@@ -247,17 +247,17 @@ func (k *Keys) shrink(most int) {
 type Spans [][2]int64
 
 func (s *Spans) add(low, high int64) {
-	if n := len(*s) - 1; n >= 0 && low >= (*s)[n][0] && low-(*s)[n][1] <= minGap {
+	if n := len(*s) - 1; n >= 0 && low >= (*s)[n][0] && low-(*s)[n][1] <= spanMergeGap {
 		(*s)[n][1] = max((*s)[n][1], high)
 	} else {
 		*s = append(*s, [2]int64{low, high})
 	}
 }
 
-// shrink sorts the ranges, and closes the smallest gaps until there are few enough.
-func (s *Spans) shrink(most int) {
+// mergeToLimit sorts the ranges, and closes the smallest gaps until there are few enough.
+func (s *Spans) mergeToLimit(most int) {
 	slices.SortFunc(*s, func(a, b [2]int64) int { return cmp.Compare(a[0], b[0]) })
-	s.join(minGap)
+	s.mergeWithinGap(spanMergeGap)
 	if len(*s) <= most {
 		return
 	}
@@ -266,10 +266,10 @@ func (s *Spans) shrink(most int) {
 		gaps[i] = (*s)[i+1][0] - (*s)[i][1]
 	}
 	slices.Sort(gaps)
-	s.join(gaps[len(gaps)-most])
+	s.mergeWithinGap(gaps[len(gaps)-most])
 }
 
-func (s *Spans) join(gap int64) {
+func (s *Spans) mergeWithinGap(gap int64) {
 	var joined Spans
 	for _, r := range *s {
 		if n := len(joined) - 1; n >= 0 && r[0]-joined[n][1] <= gap {
@@ -296,7 +296,7 @@ type Term uint64
 func KeyTerm(key string) Term {
 	sum := fnv.New64a()
 	sum.Write([]byte(key))
-	return Term(mix(sum.Sum64()))
+	return Term(splitMix64(sum.Sum64()))
 }
 
 // KeyTerms returns the terms of routing keys.
@@ -309,10 +309,10 @@ func KeyTerms(keys ...string) []Term {
 }
 
 // CauseTerm returns the term of a cause.
-func CauseTerm(id eventstore.MessageID) Term { return Term(mix(uint64(id))) }
+func CauseTerm(id eventstore.MessageID) Term { return Term(splitMix64(uint64(id))) }
 
-// mix is the finalizer of SplitMix64.
-func mix(n uint64) uint64 {
+// splitMix64 is the finalizer of SplitMix64.
+func splitMix64(n uint64) uint64 {
 	n = (n ^ n>>30) * 0xbf58476d1ce4e5b9
 	n = (n ^ n>>27) * 0x94d049bb133111eb
 	return n ^ n>>31
@@ -346,7 +346,7 @@ func NewFilter(terms map[Term]bool, bitsEach int, seed int64) Filter {
 
 func (f Filter) bitPosition(t Term, seed int64, probe byte) (at uint64, bit byte) {
 	const gamma = 0x9e3779b97f4a7c15
-	n, _ := bits.Mul64(mix(uint64(t)+uint64(seed)+gamma*uint64(probe)), 8*uint64(len(f)-1))
+	n, _ := bits.Mul64(splitMix64(uint64(t)+uint64(seed)+gamma*uint64(probe)), 8*uint64(len(f)-1))
 	return 1 + n/8, 1 << (n % 8)
 }
 

@@ -63,17 +63,17 @@ type DamageList struct {
 	files map[string]*FileError
 }
 
-type damageKey struct{}
+type damageContextKey struct{}
 
 // SkipDamaged returns a context in which lookups skip damaged files, and a function that returns their error.
 func SkipDamaged(ctx context.Context) (_ context.Context, skipped func() error) {
 	list := new(DamageList)
-	return context.WithValue(ctx, damageKey{}, list), list.Err
+	return context.WithValue(ctx, damageContextKey{}, list), list.Err
 }
 
 // SkippedIn returns the list of a context from SkipDamaged, or nil.
 func SkippedIn(ctx context.Context) *DamageList {
-	list, _ := ctx.Value(damageKey{}).(*DamageList)
+	list, _ := ctx.Value(damageContextKey{}).(*DamageList)
 	return list
 }
 

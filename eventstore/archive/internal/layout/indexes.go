@@ -101,12 +101,12 @@ func (f *File) ReadIndex(dir storage.Store) (*index.Index, error) {
 	return nil, UnlessMissing(err)
 }
 
-// maxTail limits a file's trailer. It is far larger than any Parquet footer.
-const maxTail = 64 << 20
+// maxTrailerBytes limits a file's trailer. It is far larger than any Parquet footer.
+const maxTrailerBytes = 64 << 20
 
 // indexFitsFile reports whether the ranges of an index lie within its file, and end near the size that the manifest states.
 func indexFitsFile(x *index.Index, f *File) bool {
-	return x.Tail >= 0 && x.Tail <= f.Size && f.Size-x.Tail <= maxTail &&
+	return x.Tail >= 0 && x.Tail <= f.Size && f.Size-x.Tail <= maxTrailerBytes &&
 		!slices.ContainsFunc(x.Chunks, func(c codec.Chunk) bool { return c.Offset < 0 || c.Size < 0 || c.Size > x.Tail-c.Offset }) &&
 		!slices.ContainsFunc(x.Blocks, func(b index.Block) bool { return b.Chunk < 0 || b.Chunk >= len(x.Chunks) })
 }

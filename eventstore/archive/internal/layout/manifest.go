@@ -179,14 +179,14 @@ var sidecarExtensions = []string{treeExtension, indexExtension}
 
 // The format of File.Writer, the ID of the run that wrote a file.
 const (
-	writerLetters = "abcdefghijklmnopqrstuvwxyz234567"
-	writerLength  = 10
+	writerIDAlphabet = "abcdefghijklmnopqrstuvwxyz234567"
+	writerIDLength   = 10
 )
 
-func randomName() string { return strings.ToLower(rand.Text()[:writerLength]) }
+func randomName() string { return strings.ToLower(rand.Text()[:writerIDLength]) }
 
 func isRandomName(s string) bool {
-	return len(s) == writerLength && strings.Trim(s, writerLetters) == ""
+	return len(s) == writerIDLength && strings.Trim(s, writerIDAlphabet) == ""
 }
 
 // Fence fences off earlier writers, which may outlive their leases: it changes the manifest, so that they can no longer

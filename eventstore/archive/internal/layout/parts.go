@@ -19,9 +19,9 @@ import (
 
 const (
 	partPrefix = "manifest-"
-	// partedFormat marks a manifest that is split into parts, so that older releases do not mistake its last entries
+	// multipartFormat marks a manifest that is split into parts, so that older releases do not mistake its last entries
 	// for the whole.
-	partedFormat = "leat-archive-2"
+	multipartFormat = "leat-archive-2"
 )
 
 const partBytes = 256 << 10 // size of the entries in manifest.json at which they move to a part
@@ -77,7 +77,7 @@ func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 		return Manifest{}, fmt.Errorf("read %s: %w", dir.Path(ManifestName), err)
 	}
 	next := stored.Manifest
-	if next.Owner = stored.Owner; next.Format != manifestFormat && next.Format != partedFormat {
+	if next.Owner = stored.Owner; next.Format != manifestFormat && next.Format != multipartFormat {
 		return next, fmt.Errorf("%s is of the format %q, not %q", dir.Path(ManifestName), next.Format, manifestFormat)
 	}
 	known, rest := map[Part][]File{}, m.Files
@@ -162,7 +162,7 @@ func (m *Manifest) SaveEnd(dir storage.Store) error {
 		m.Parts, stored.Files = append(m.Parts, p), []File{}
 	}
 	if stored.Parts = m.Parts; len(m.Parts) > 0 {
-		stored.Format = partedFormat
+		stored.Format = multipartFormat
 	}
 	text, err := json.MarshalIndent(stored, "", "  ")
 	if err != nil {

@@ -78,7 +78,7 @@ func TestManifestInParts(t *testing.T) {
 
 	text, err := dir.ReadFile(ManifestName)
 	require.NoError(t, err)
-	require.Contains(t, string(text), partedFormat)
+	require.Contains(t, string(text), multipartFormat)
 	var members map[string]any
 	require.NoError(t, json.Unmarshal(text, &members))
 	require.ElementsMatch(t, []string{"format", "files", "erased", "parts"}, slices.Collect(maps.Keys(members)), "a run's state is not stored")

@@ -30,11 +30,11 @@ type Survey struct {
 	Channels          []*Channel            // in the order of their first events
 	byName            map[string][]*Channel // a name may be deleted and declared again
 	channelByPosition map[eventstore.Position]*Channel
-	relays            map[string]*Channel
+	channelByRelay    map[string]*Channel
 
 	// Events that retention kept below this position may belong to any earlier channel of the same name.
-	keptBelow       eventstore.Position
-	earlierChannels map[string][]*Channel
+	retentionBoundary eventstore.Position
+	earlierChannels   map[string][]*Channel
 
 	First   eventstore.Position // the first event that was read
 	Format  int                 // storage format 1 or 2, inferred from the first channel settings; 0: unknown
@@ -64,9 +64,9 @@ type channelHints struct {
 
 // NewSurvey reads the events that are not about messages from verified files. The archive is complete from begin on.
 func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begin eventstore.Position, progress func(events int64)) (*Survey, error) {
-	s := &Survey{byName: map[string][]*Channel{}, channelByPosition: map[eventstore.Position]*Channel{}, relays: map[string]*Channel{}}
+	s := &Survey{byName: map[string][]*Channel{}, channelByPosition: map[eventstore.Position]*Channel{}, channelByRelay: map[string]*Channel{}}
 	if files[0].Kept() {
-		s.keptBelow, s.earlierChannels = begin, map[string][]*Channel{}
+		s.retentionBoundary, s.earlierChannels = begin, map[string][]*Channel{}
 	}
 	whole, next, done := begin == 1, eventstore.Position(1), int64(0)
 	for _, f := range files {
@@ -120,15 +120,15 @@ func (s *Survey) addEvent(e *wire.Event, begin eventstore.Position) error {
 	case subject == "link":
 		own.ID, s.channelByName(data.Target, e.Position, false).ID = data.SourceID, data.TargetID
 	case kind == eventstore.RelayDeclared:
-		s.relays[data.Relay] = own
+		s.channelByRelay[data.Relay] = own
 	case subject == "relay": // a relay stays bound to a deleted channel, except in storage format 1, which binds by name
-		if c := s.relays[data.Relay]; c != nil && c != own && s.Format != 1 {
+		if c := s.channelByRelay[data.Relay]; c != nil && c != own && s.Format != 1 {
 			s.channelByPosition[e.Position] = c
 		}
 	case subject == "catalog", data.Archive != "":
 		s.Current = cmp.Or(s.Current, e.Position)
 		if data.Table == "channels" {
-			return s.noteSnapshot(data.Rows, begin, e.Position)
+			return s.addCatalogSnapshot(data.Rows, begin, e.Position)
 		}
 	}
 	return nil
@@ -150,7 +150,7 @@ func (s *Survey) channelByName(name string, position eventstore.Position, declar
 	return c
 }
 
-func (s *Survey) noteSnapshot(page []byte, begin, position eventstore.Position) error {
+func (s *Survey) addCatalogSnapshot(page []byte, begin, position eventstore.Position) error {
 	var rows []struct {
 		ID    eventstore.ChannelID `json:"id"`
 		Name  string               `json:"name"`
@@ -161,7 +161,7 @@ func (s *Survey) noteSnapshot(page []byte, begin, position eventstore.Position) 
 	}
 	for _, row := range rows {
 		s.channelByName(row.Name, position, false)
-		if row.Epoch < s.keptBelow && !slices.ContainsFunc(s.earlierChannels[row.Name], func(c *Channel) bool { return c.ID == row.ID }) {
+		if row.Epoch < s.retentionBoundary && !slices.ContainsFunc(s.earlierChannels[row.Name], func(c *Channel) bool { return c.ID == row.ID }) {
 			s.earlierChannels[row.Name] = append(s.earlierChannels[row.Name], &Channel{Name: row.Name, ID: row.ID, Declared: row.Epoch})
 		}
 		// Of the channels that had this name before the archive begins, the archived events belong to the last.
@@ -202,7 +202,7 @@ func (s *Survey) ChannelOf(e *wire.Event) *Channel {
 	}
 	var life *Channel
 	for _, c := range s.earlierChannels[e.Channel] {
-		if position < s.keptBelow && c.Declared <= position && (life == nil || c.Declared > life.Declared) {
+		if position < s.retentionBoundary && c.Declared <= position && (life == nil || c.Declared > life.Declared) {
 			life = c
 		}
 	}
@@ -237,12 +237,12 @@ const CopySQL = `copy leat.events (position, at, delivery, stream_offset, due_at
 
 // Parts of PostgreSQL's binary COPY format.
 const (
-	CopyHeader     = "PGCOPY\n\xff\r\n\x00\x00\x00\x00\x00\x00\x00\x00\x00"
-	CopyTrailer    = "\xff\xff"
-	copyColumns    = 18
-	postgresEpoch  = 946_684_800_000_000 // 2000-01-01, in Unix microseconds
-	jsonbVersion   = 1
-	lowerInclusive = 2 // flag in PostgreSQL's binary range format
+	CopyHeader      = "PGCOPY\n\xff\r\n\x00\x00\x00\x00\x00\x00\x00\x00\x00"
+	CopyTrailer     = "\xff\xff"
+	copyColumnCount = 18
+	postgresEpoch   = 946_684_800_000_000 // 2000-01-01, in Unix microseconds
+	jsonbVersion    = 1
+	lowerInclusive  = 2 // flag in PostgreSQL's binary range format
 )
 
 // Rows encodes events as COPY rows for the log. The log's digests distinguish null from empty, so it undoes the
@@ -255,88 +255,90 @@ func (r *Rows) Add(e *wire.Event, channel eventstore.ChannelID) {
 	erased := eventdata.IsErased(e)
 	subject, _, _ := strings.Cut(e.Kind, ".")
 
-	r.Data = binary.BigEndian.AppendUint16(r.Data, copyColumns)
-	r.bigint(true, int64(e.Position))
-	r.time(&e.At)
-	r.bigint(e.Delivery != 0, int64(e.Delivery))
-	r.bigint(e.Offset != nil, int64(eventdata.OrZero(e.Offset)))
-	r.time(e.DueAt)
-	r.time(e.ExpiresAt)
-	if r.field(channel != 0, 4) {
-		r.words(int(channel))
+	r.Data = binary.BigEndian.AppendUint16(r.Data, copyColumnCount)
+	r.appendBigint(true, int64(e.Position))
+	r.appendTimestamp(&e.At)
+	r.appendBigint(e.Delivery != 0, int64(e.Delivery))
+	r.appendBigint(e.Offset != nil, int64(eventdata.OrZero(e.Offset)))
+	r.appendTimestamp(e.DueAt)
+	r.appendTimestamp(e.ExpiresAt)
+	if r.appendFieldLength(channel != 0, 4) {
+		r.appendInt32s(int(channel))
 	}
-	r.text(true, e.Kind)
-	if r.field(e.Priority != nil && (*e.Priority != 0 || !published), 2) {
+	r.appendText(true, e.Kind)
+	if r.appendFieldLength(e.Priority != nil && (*e.Priority != 0 || !published), 2) {
 		r.Data = binary.BigEndian.AppendUint16(r.Data, uint16(*e.Priority))
 	}
-	r.text(e.RoutingKey != nil, eventdata.OrZero(e.RoutingKey))
-	r.text(published && e.ContentType != wire.ContentJSON, e.ContentType)
-	r.text(e.Actor != "" || subject == "log" || subject == "projection", e.Actor)
-	r.jsonb(len(e.Headers) > 0 && (string(e.Headers) != "{}" || !published), e.Headers)
-	r.ids(!published && (len(e.Messages) > 0 || subject == "message" || subject == "log"), e.Messages)
-	r.ids(len(e.Origins) > 0, e.Origins)
-	r.jsonb(len(e.Data) > 0, e.Data)
-	if r.field(published && !erased, len(e.Bytes())) {
+	r.appendText(e.RoutingKey != nil, eventdata.OrZero(e.RoutingKey))
+	r.appendText(published && e.ContentType != wire.ContentJSON, e.ContentType)
+	r.appendText(e.Actor != "" || subject == "log" || subject == "projection", e.Actor)
+	r.appendJSONB(len(e.Headers) > 0 && (string(e.Headers) != "{}" || !published), e.Headers)
+	r.appendIDArray(!published && (len(e.Messages) > 0 || subject == "message" || subject == "log"), e.Messages)
+	r.appendIDArray(len(e.Origins) > 0, e.Origins)
+	r.appendJSONB(len(e.Data) > 0, e.Data)
+	if r.appendFieldLength(published && !erased, len(e.Bytes())) {
 		r.Data = append(r.Data, e.Bytes()...)
 	}
-	r.ranges(e.Ranges)
+	r.appendIDRanges(e.Ranges)
 }
 
-// field appends the length of a value or a null, and reports whether the value has to follow.
-func (r *Rows) field(present bool, size int) bool {
+// appendFieldLength appends the length of a value or a null, and reports whether the value has to follow.
+func (r *Rows) appendFieldLength(present bool, size int) bool {
 	if !present {
 		size = -1
 	}
-	r.words(size)
+	r.appendInt32s(size)
 	return present
 }
 
-func (r *Rows) words(words ...int) {
+func (r *Rows) appendInt32s(words ...int) {
 	for _, word := range words {
 		r.Data = binary.BigEndian.AppendUint32(r.Data, uint32(word))
 	}
 }
 
-func (r *Rows) bigint(present bool, n int64) {
-	if r.field(present, 8) {
+func (r *Rows) appendBigint(present bool, n int64) {
+	if r.appendFieldLength(present, 8) {
 		r.Data = binary.BigEndian.AppendUint64(r.Data, uint64(n))
 	}
 }
 
-func (r *Rows) time(t *time.Time) { r.bigint(t != nil, eventdata.OrZero(t).UnixMicro()-postgresEpoch) }
+func (r *Rows) appendTimestamp(t *time.Time) {
+	r.appendBigint(t != nil, eventdata.OrZero(t).UnixMicro()-postgresEpoch)
+}
 
-func (r *Rows) text(present bool, text string) {
-	if r.field(present, len(text)) {
+func (r *Rows) appendText(present bool, text string) {
+	if r.appendFieldLength(present, len(text)) {
 		r.Data = append(r.Data, text...)
 	}
 }
 
-func (r *Rows) jsonb(present bool, text []byte) {
-	if r.field(present, 1+len(text)) {
+func (r *Rows) appendJSONB(present bool, text []byte) {
+	if r.appendFieldLength(present, 1+len(text)) {
 		r.Data = append(append(r.Data, jsonbVersion), text...)
 	}
 }
 
-func (r *Rows) ids(present bool, ids []eventstore.MessageID) {
+func (r *Rows) appendIDArray(present bool, ids []eventstore.MessageID) {
 	if present && len(ids) == 0 { // PostgreSQL encodes an empty array without dimensions, and the digests depend on that
-		r.words(12, 0, 0, pgtype.Int8OID)
-	} else if r.field(present, 20+12*len(ids)) {
-		r.words(1, 0, pgtype.Int8OID, len(ids), 1) // dimensions, nulls, type, length, lower bound
+		r.appendInt32s(12, 0, 0, pgtype.Int8OID)
+	} else if r.appendFieldLength(present, 20+12*len(ids)) {
+		r.appendInt32s(1, 0, pgtype.Int8OID, len(ids), 1) // dimensions, nulls, type, length, lower bound
 		for _, id := range ids {
-			r.bigint(true, int64(id))
+			r.appendBigint(true, int64(id))
 		}
 	}
 }
 
-func (r *Rows) ranges(ranges [][2]eventstore.MessageID) {
+func (r *Rows) appendIDRanges(ranges [][2]eventstore.MessageID) {
 	const size = 1 + 2*12 // bytes per range: one flags byte, and two bounds of 12 bytes each
-	if r.field(len(ranges) > 0, 4+(4+size)*len(ranges)) {
-		r.words(len(ranges))
+	if r.appendFieldLength(len(ranges) > 0, 4+(4+size)*len(ranges)) {
+		r.appendInt32s(len(ranges))
 		for _, ends := range ranges {
-			r.words(size)
+			r.appendInt32s(size)
 			r.Data = append(r.Data, lowerInclusive)
-			r.bigint(true, int64(ends[0]))
-			r.bigint(true, int64(ends[1])+1)
+			r.appendBigint(true, int64(ends[0]))
+			r.appendBigint(true, int64(ends[1])+1)
 		}
 	}
 }

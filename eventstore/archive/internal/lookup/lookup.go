@@ -86,7 +86,7 @@ func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Positi
 
 // Arrivals visits the events from low to high that publish or copy messages to some channels, in order. nil stands for all channels.
 func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
-	return s.arrivals(channels, nil, low, high, visit)
+	return s.eachArrivalEvent(channels, nil, low, high, visit)
 }
 
 // LastArrivals visits the most recent events between low and high that publish or copy messages to the given channels.
@@ -95,14 +95,14 @@ func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, vi
 func (s *Snapshot) LastArrivals(
 	channels []string, key *string, low, high eventstore.Position, events int64, visit func(*wire.Event) (more bool, err error),
 ) (eventstore.Position, error) {
-	low, err := s.window(index.MayArrive(channels, key), low, high, events)
+	low, err := s.searchWindowStart(index.MayArrive(channels, key), low, high, events)
 	if err != nil {
 		return 0, err
 	}
-	return low, s.arrivals(channels, key, low, high, visit)
+	return low, s.eachArrivalEvent(channels, key, low, high, visit)
 }
 
-func (s *Snapshot) arrivals(channels []string, key *string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
+func (s *Snapshot) eachArrivalEvent(channels []string, key *string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
 	wanted := map[string]bool{}
 	for _, name := range channels {
 		wanted[name] = true
@@ -139,10 +139,10 @@ func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (even
 // number of events before it reaches position high. It rounds to whole compressed chunks, which can only be read
 // forwards.
 func (s *Snapshot) Window(channels []string, low, high eventstore.Position, events int64) (eventstore.Position, error) {
-	return s.window(index.MayArrive(channels, nil), low, high, events)
+	return s.searchWindowStart(index.MayArrive(channels, nil), low, high, events)
 }
 
-func (s *Snapshot) window(may func(*index.Keys) bool, low, high eventstore.Position, events int64) (eventstore.Position, error) {
+func (s *Snapshot) searchWindowStart(may func(*index.Keys) bool, low, high eventstore.Position, events int64) (eventstore.Position, error) {
 	for _, f := range slices.Backward(s.files[:min(s.fileAt(high)+1, len(s.files))]) {
 		if f.To < low {
 			break
@@ -271,7 +271,7 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 	outer, damage := s.skipped, new(layout.DamageList)
 	s.skipped = damage
 	c, err := s.findChannel(name, at)
-	if s.skipped = outer; err == nil && (c.Declared > 0 || c.Kind == "" || s.reader.erasing) {
+	if s.skipped = outer; err == nil && (c.Declared > 0 || c.Kind == "" || s.reader.servesErasure) {
 		if outer == nil {
 			err = s.recordFailure(damage.Err())
 		} else {
@@ -296,7 +296,7 @@ func (s *Snapshot) findChannel(name string, at eventstore.Position) (*Channel, e
 		err = Each(s, q, func(e *wire.Event) (bool, error) { return c.applyEvent(e), nil })
 	}
 	if err == nil && c.Declared == 0 {
-		err = s.fromSnapshot(c, at)
+		err = s.fillFromCatalogSnapshot(c, at)
 	}
 	return c, err
 }
@@ -317,9 +317,9 @@ func (c *Channel) applyEvent(e *wire.Event) bool {
 	return c.Deleted == 0
 }
 
-// fromSnapshot fills in the details of a channel that was declared before the archive begins. It reads them from the
+// fillFromCatalogSnapshot fills in the details of a channel that was declared before the archive begins. It reads them from the
 // catalog snapshot that retention writes to the log.
-func (s *Snapshot) fromSnapshot(c *Channel, at eventstore.Position) error {
+func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at eventstore.Position) error {
 	var asOf eventstore.Position
 	return Each(s, Search{High: s.Last, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey("")) }}, func(e *wire.Event) (bool, error) {
 		var data struct {

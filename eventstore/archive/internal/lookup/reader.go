@@ -21,8 +21,8 @@ import (
 
 // The maximum number of concurrent lookups per Reader, and how long further ones wait.
 const (
-	readers       = 2
-	readerTimeout = 30 * time.Second
+	maxConcurrentReads = 2
+	readerTimeout      = 30 * time.Second
 )
 
 // CachedBlocks is how many index entries a Reader caches between lookups. Each takes a few KiB. Tests lower it.
@@ -34,27 +34,27 @@ const maxCachedBlocks = 50_000
 // Sizes of a Reader's caches of decoded events, compressed chunks and Merkle trees. They speed up proofs of a message
 // flow, which do one lookup per message and mostly read the same data.
 const (
-	keptEventBytes = 32 << 20
-	keptChunkBytes = 32 << 20
-	keptTreeBytes  = 8 << 20
+	maxCachedEventBytes = 32 << 20
+	maxCachedChunkBytes = 32 << 20
+	maxCachedTreeBytes  = 8 << 20
 )
 
 // Reader holds the manifest and the caches that the lookups in an archive share. It is safe for concurrent use.
 type Reader struct {
-	dir     storage.Store
-	slots   chan struct{}
-	Bytes   atomic.Int64 // bytes read so far, for tests and benchmarks
-	indexed atomic.Int64 // number of blocks in the cached indexes
-	erasing bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
+	dir               storage.Store
+	readSlots         chan struct{}
+	Bytes             atomic.Int64 // bytes read so far, for tests and benchmarks
+	cachedIndexBlocks atomic.Int64 // number of blocks in the cached indexes
+	servesErasure     bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
 
 	blocks lruCache[[]*wire.Event]
 	chunks lruCache[codec.Pieces]
 	trees  lruCache[[]tree.Stored]
 
-	mu       sync.Mutex // held while the manifest is read
-	manifest layout.Manifest
-	files    []*indexedFile
-	pinned   bool // lookups reuse the loaded manifest instead of rereading it; see Pin
+	mu             sync.Mutex // held while the manifest is read
+	manifest       layout.Manifest
+	files          []*indexedFile
+	manifestPinned bool // lookups reuse the loaded manifest instead of rereading it; see Pin
 }
 
 // indexedFile is what a Reader knows of a file.
@@ -66,7 +66,7 @@ type indexedFile struct {
 
 // NewReader returns a reader of an archive. One for an erasure replaces outdated indexes in memory.
 func NewReader(dir storage.Store, erasing bool) *Reader {
-	return &Reader{dir: dir, slots: make(chan struct{}, readers), erasing: erasing}
+	return &Reader{dir: dir, readSlots: make(chan struct{}, maxConcurrentReads), servesErasure: erasing}
 }
 
 // Check returns an error unless the archive has events.
@@ -82,7 +82,7 @@ func (r *Reader) Pin(ctx context.Context) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pinned = err == nil
+	r.manifestPinned = err == nil
 	return err
 }
 
@@ -91,8 +91,8 @@ func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
 	timeout := time.NewTimer(readerTimeout)
 	defer timeout.Stop()
 	select {
-	case r.slots <- struct{}{}:
-		defer func() { <-r.slots }()
+	case r.readSlots <- struct{}{}:
+		defer func() { <-r.readSlots }()
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-timeout.C:
@@ -103,19 +103,19 @@ func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
 	for tries := 3; ; tries-- {
 		s, err := r.snapshot(ctx, tries < 3)
 		if err != nil {
-			return unreadable(ctx, err)
+			return unreadableArchiveError(ctx, err)
 		}
 		err = use(s)
-		if s.closeCursor(); err == nil || s.failure == nil {
+		if s.closeCursor(); err == nil || s.lastReadErr == nil {
 			return err
 		}
-		if tries == 1 || !errors.Is(s.failure, fs.ErrNotExist) {
-			return unreadable(ctx, s.failure)
+		if tries == 1 || !errors.Is(s.lastReadErr, fs.ErrNotExist) {
+			return unreadableArchiveError(ctx, s.lastReadErr)
 		}
 	}
 }
 
-func unreadable(ctx context.Context, err error) error {
+func unreadableArchiveError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -128,18 +128,18 @@ func unreadable(ctx context.Context, err error) error {
 func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if stale || !r.pinned {
+	if stale || !r.manifestPinned {
 		m, err := r.manifest.Refresh(r.dir.With(ctx))
 		if err != nil {
 			return nil, err
 		}
 		r.manifest = m
 	}
-	if r.indexed.Load() > CachedBlocks {
-		r.forgetIndexes(r.files)
-		r.forgetEvents()
+	if r.cachedIndexBlocks.Load() > CachedBlocks {
+		r.evictIndexes(r.files)
+		r.evictEvents()
 	}
-	return r.view(ctx, &r.manifest), nil
+	return r.snapshotForManifest(ctx, &r.manifest), nil
 }
 
 // Current returns the manifest that the last lookup has used.
@@ -149,14 +149,14 @@ func (r *Reader) Current() *layout.Manifest {
 	return new(r.manifest)
 }
 
-func (r *Reader) forgetIndexes(files []*indexedFile) {
-	r.indexed.Store(0)
+func (r *Reader) evictIndexes(files []*indexedFile) {
+	r.cachedIndexBlocks.Store(0)
 	for _, f := range files {
 		f.index.Store(nil) // the summary stays, so later lookups reload only the indexes that they need
 	}
 }
 
-func (r *Reader) forgetEvents() {
+func (r *Reader) evictEvents() {
 	r.blocks.clear()
 	r.chunks.clear()
 	r.trees.clear()
@@ -164,13 +164,13 @@ func (r *Reader) forgetEvents() {
 
 // ReadAt calls use with the archive as a manifest in memory describes it. The caller is the Reader's only user.
 func (r *Reader) ReadAt(ctx context.Context, m *layout.Manifest, use func(*Snapshot) error) error {
-	s := r.view(ctx, m)
+	s := r.snapshotForManifest(ctx, m)
 	defer s.closeCursor()
 	return use(s)
 }
 
-// view returns a Snapshot of the archive for a manifest. The caller holds mu, or is the Reader's only user.
-func (r *Reader) view(ctx context.Context, m *layout.Manifest) *Snapshot {
+// snapshotForManifest returns a Snapshot of the archive for a manifest. The caller holds mu, or is the Reader's only user.
+func (r *Reader) snapshotForManifest(ctx context.Context, m *layout.Manifest) *Snapshot {
 	files := make([]*indexedFile, len(m.Files))
 	for i := range m.Files {
 		f := &m.Files[i]
@@ -179,14 +179,14 @@ func (r *Reader) view(ctx context.Context, m *layout.Manifest) *Snapshot {
 			continue
 		}
 		if i < len(r.files) { // the file was replaced, so drop cached events, which may hold erased data
-			r.forgetEvents()
+			r.evictEvents()
 		}
 		files[i] = &indexedFile{File: *f}
 		files[i].summary.Store(f.ReadSummary())
 	}
 	r.files = files
 	return &Snapshot{
-		First: m.CompleteFrom(), Last: m.Last(), Erased: m.Erased, erasing: m.Erasing,
+		First: m.CompleteFrom(), Last: m.Last(), Erased: m.Erased, pendingErasureIDs: m.Erasing,
 		ctx: ctx, dir: countingStore{r.dir.With(ctx), &r.Bytes}, files: files, reader: r, skipped: layout.SkippedIn(ctx),
 		channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
 	}

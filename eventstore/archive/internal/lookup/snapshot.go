@@ -26,14 +26,14 @@ type Snapshot struct {
 	First, Last eventstore.Position // the range that is archived completely; retention may have kept some earlier events
 	Erased      eventstore.Position // the erasures of the log up to here are applied
 
-	ctx     context.Context //nolint:containedctx // like a transaction, it belongs to one call
-	dir     countingStore
-	files   []*indexedFile
-	reader  *Reader
-	failure error              // the most recent read error
-	skipped *layout.DamageList // nil: a damaged file is an error; see SkipDamaged
+	ctx         context.Context //nolint:containedctx // like a transaction, it belongs to one call
+	dir         countingStore
+	files       []*indexedFile
+	reader      *Reader
+	lastReadErr error              // the most recent read error
+	skipped     *layout.DamageList // nil: a damaged file is an error; see SkipDamaged
 
-	erasing []eventstore.MessageID // messages of an unfinished erasure; see Manifest.Erasing
+	pendingErasureIDs []eventstore.MessageID // messages of an unfinished erasure; see Manifest.Erasing
 
 	cursor   cursor
 	channels map[string][]*Channel
@@ -116,13 +116,13 @@ func (s *Snapshot) fileAt(p eventstore.Position) int {
 // recordFailure records a read error, so that Reader.Read can tell it from the caller's own errors.
 func (s *Snapshot) recordFailure(err error) error {
 	if err != nil {
-		s.failure = err
+		s.lastReadErr = err
 	}
 	return err
 }
 
-// skip returns nil if the snapshot may go on after a read error in a file, and otherwise records and returns the error.
-func (s *Snapshot) skip(f *indexedFile, failure error) error {
+// skipDamagedFile returns nil if the snapshot may go on after a read error in a file, and otherwise records and returns the error.
+func (s *Snapshot) skipDamagedFile(f *indexedFile, failure error) error {
 	if failure = f.Blame(failure); s.skipped == nil {
 		return s.recordFailure(failure)
 	}
@@ -141,7 +141,7 @@ func (s *Snapshot) index(f *indexedFile) (*index.Index, error) {
 		return x, nil
 	}
 	x, err := f.ReadIndex(s.dir)
-	if err = cmp.Or(err, s.ctx.Err()); err == nil && (x == nil || s.reader.erasing && !x.Detailed()) {
+	if err = cmp.Or(err, s.ctx.Err()); err == nil && (x == nil || s.reader.servesErasure && !x.Detailed()) {
 		if s.skipped != nil && s.skipped.Has(&f.File) { // do not download a damaged file for each lookup
 			return &index.Index{}, nil
 		}
@@ -154,16 +154,16 @@ func (s *Snapshot) index(f *indexedFile) (*index.Index, error) {
 		})
 	}
 	if err != nil {
-		return &index.Index{}, s.skip(f, err)
+		return &index.Index{}, s.skipDamagedFile(f, err)
 	}
-	if s.reader.indexed.Load() > maxCachedBlocks {
-		s.reader.forgetIndexes(s.files)
+	if s.reader.cachedIndexBlocks.Load() > maxCachedBlocks {
+		s.reader.evictIndexes(s.files)
 	}
 	if known := f.summary.Load(); known == nil || !known.Detailed() {
 		f.summary.Store(x.Summary()) // stored first, so that any reader that sees the index also sees a summary
 	}
 	f.index.Store(x)
-	s.reader.indexed.Add(int64(len(x.Blocks)))
+	s.reader.cachedIndexBlocks.Add(int64(len(x.Blocks)))
 	return x, nil
 }
 
@@ -174,7 +174,7 @@ func (s *Snapshot) block(f *indexedFile, x *index.Index, n int) ([]*wire.Event, 
 	b, c := &x.Blocks[n], &s.cursor
 	if c.Fragment != (Fragment{f, b.Chunk}) || c.eventsRead > b.Skip {
 		if err := s.openCursor(f, x, b.Chunk); err != nil {
-			return nil, s.skip(f, err)
+			return nil, s.skipDamagedFile(f, err)
 		}
 	}
 	var (
@@ -193,9 +193,9 @@ func (s *Snapshot) block(f *indexedFile, x *index.Index, n int) ([]*wire.Event, 
 	}
 	if err != nil {
 		s.closeCursor()
-		return nil, s.skip(f, fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err))
+		return nil, s.skipDamagedFile(f, fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err))
 	}
-	s.reader.blocks.put(Fragment{f, n}, events, size, keptEventBytes)
+	s.reader.blocks.put(Fragment{f, n}, events, size, maxCachedEventBytes)
 	return events, nil
 }
 
@@ -233,7 +233,7 @@ func (s *Snapshot) chunk(f *indexedFile, x *index.Index, n int) (codec.Pieces, e
 			return nil, err
 		}
 		tail = codec.Pieces{x.Tail: data}
-		s.reader.chunks.put(Fragment{f, -1}, tail, len(data), keptChunkBytes)
+		s.reader.chunks.put(Fragment{f, -1}, tail, len(data), maxCachedChunkBytes)
 	}
 	body, err := s.readRange(f, c.Offset, c.Size)
 	if err != nil {
@@ -243,7 +243,7 @@ func (s *Snapshot) chunk(f *indexedFile, x *index.Index, n int) (codec.Pieces, e
 		return nil, fmt.Errorf("%s %w", s.dir.Path(f.Name), layout.ErrDigest)
 	}
 	data := codec.Pieces{c.Offset: body, x.Tail: tail[x.Tail]}
-	s.reader.chunks.put(Fragment{f, n}, data, len(body), keptChunkBytes)
+	s.reader.chunks.put(Fragment{f, n}, data, len(body), maxCachedChunkBytes)
 	return data, nil
 }
 
@@ -269,7 +269,7 @@ func Unapplied(s *Snapshot) (map[eventstore.MessageID]bool, error) {
 	defer func(list *layout.DamageList) { s.skipped = list }(s.skipped)
 	s.skipped = nil // a skipped erasure would expose its messages
 	erased := map[eventstore.MessageID]bool{}
-	for _, id := range s.erasing {
+	for _, id := range s.pendingErasureIDs {
 		erased[id] = true
 	}
 	err := Each(s, Search{Low: s.Erased + 1, High: s.Last, May: func(k *index.Keys) bool { return len(k.Named) > 0 }}, func(e *wire.Event) (bool, error) {
@@ -296,9 +296,9 @@ func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, er
 		if n, _ := slices.BinarySearch(positions, f.From); n == len(positions) || positions[n] > f.To {
 			continue
 		}
-		err := s.skip(f, f.Verify(s.dir))
+		err := s.skipDamagedFile(f, f.Verify(s.dir))
 		if Keep(s, f.From); err == nil {
-			_, err = sealed{s}.segments(i)
+			_, err = archivedLogAdapter{s}.segments(i)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("erase messages in %s: %w", f.Name, err)
@@ -310,7 +310,7 @@ func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, er
 }
 
 // Interrupted returns the messages of an unfinished erasure in a closed archive.
-func Interrupted(s *Snapshot) []eventstore.MessageID { return s.erasing }
+func Interrupted(s *Snapshot) []eventstore.MessageID { return s.pendingErasureIDs }
 
 // AddBlocks adds the blocks that may match a search to a set, without reading them.
 func AddBlocks(s *Snapshot, q Search, set map[Fragment]bool) error {

@@ -11,16 +11,16 @@ import (
 	"leat/eventstore/wire"
 )
 
-// sealed adapts a Snapshot to eventstore.ArchivedLog.
-type sealed struct{ *Snapshot }
+// archivedLogAdapter adapts a Snapshot to eventstore.ArchivedLog.
+type archivedLogAdapter struct{ *Snapshot }
 
 // ArchivedLog returns a snapshot in the form that proofs read.
-func ArchivedLog(s *Snapshot) eventstore.ArchivedLog { return sealed{s} }
+func ArchivedLog(s *Snapshot) eventstore.ArchivedLog { return archivedLogAdapter{s} }
 
-func (s sealed) End() eventstore.Position { return s.Last }
+func (s archivedLogAdapter) End() eventstore.Position { return s.Last }
 
 // segments returns the Merkle tree segments of the nth file. A file of an earlier release has none.
-func (s sealed) segments(n int) (tree.Segments, error) {
+func (s archivedLogAdapter) segments(n int) (tree.Segments, error) {
 	if open, found := s.trees[n]; found {
 		return open, nil
 	}
@@ -34,7 +34,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 			err = layout.UnlessMissing(err)
 		}
 		if err != nil {
-			return nil, s.skip(s.files[n], err)
+			return nil, s.skipDamagedFile(s.files[n], err)
 		}
 		size := 0
 		for i := range t.Segments {
@@ -42,7 +42,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 			size += 512 + len(segment.Members) + len(segment.Hashes) + len(segment.Salts) + 128*len(segment.Rewrites)
 		}
 		stored = t.Segments
-		s.reader.trees.put(Fragment{file: s.files[n]}, stored, size, keptTreeBytes)
+		s.reader.trees.put(Fragment{file: s.files[n]}, stored, size, maxCachedTreeBytes)
 	}
 	for i := range stored { // open the Merkle segments anew for each call: they are not safe for concurrent use
 		open, err := tree.Open(stored[i])
@@ -54,7 +54,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 	return s.trees[n], nil
 }
 
-func (s sealed) SegmentAt(p eventstore.Position) (*tree.Segment, error) {
+func (s archivedLogAdapter) SegmentAt(p eventstore.Position) (*tree.Segment, error) {
 	n := s.fileAt(p)
 	if n == len(s.files) {
 		return nil, nil
@@ -67,7 +67,7 @@ func (s sealed) SegmentAt(p eventstore.Position) (*tree.Segment, error) {
 	return open.At(p), err
 }
 
-func (s sealed) LastSigned() (*tree.Segment, error) {
+func (s archivedLogAdapter) LastSigned() (*tree.Segment, error) {
 	for n := range slices.Backward(s.files) {
 		open, err := s.segments(n)
 		if err != nil || len(open) == 0 {
@@ -84,7 +84,7 @@ func (s sealed) LastSigned() (*tree.Segment, error) {
 
 // SegmentOfLeaf finds the segment of a Merkle leaf by counting events back from the last file, since each event is one
 // leaf. That finds the right file at once, except among the files of events that retention kept.
-func (s sealed) SegmentOfLeaf(index int64) (*tree.Segment, error) {
+func (s archivedLogAdapter) SegmentOfLeaf(index int64) (*tree.Segment, error) {
 	for n := len(s.files) - 1; n >= 0; {
 		open, err := s.segments(n)
 		if err != nil {
@@ -108,7 +108,7 @@ func (s sealed) SegmentOfLeaf(index int64) (*tree.Segment, error) {
 	return nil, nil
 }
 
-func (s sealed) Declaration(channel string, at eventstore.Position) (eventstore.Position, error) {
+func (s archivedLogAdapter) Declaration(channel string, at eventstore.Position) (eventstore.Position, error) {
 	c, err := s.Channel(channel, at)
 	if err != nil || c.Deleted > 0 && c.Deleted < at {
 		return 0, err
@@ -116,7 +116,7 @@ func (s sealed) Declaration(channel string, at eventstore.Position) (eventstore.
 	return c.Declared, nil
 }
 
-func (s sealed) Record(r *tree.Rewrite) (record eventstore.Position, err error) {
+func (s archivedLogAdapter) Record(r *tree.Rewrite) (record eventstore.Position, err error) {
 	err = Each(s.Snapshot, Search{Low: r.Position, High: s.Last, May: func(k *index.Keys) bool { return index.HasAny(k.Named, r.Position) }}, func(e *wire.Event) (bool, error) {
 		if slices.ContainsFunc(eventdata.RecordedRewrites(e), func(x tree.Rewrite) bool { return x.Position == r.Position && x.Field == r.Field && x.Now == r.Now }) {
 			record = e.Position
@@ -128,5 +128,5 @@ func (s sealed) Record(r *tree.Rewrite) (record eventstore.Position, err error) 
 
 // SegmentsAt returns the Merkle tree segments of the file that has a position.
 func SegmentsAt(s *Snapshot, p eventstore.Position) (tree.Segments, error) {
-	return sealed{s}.segments(s.fileAt(p))
+	return archivedLogAdapter{s}.segments(s.fileAt(p))
 }

@@ -13,14 +13,14 @@ import (
 	"leat/eventstore"
 )
 
-const beforeTimeSQL = `-- archive.beforeTime
+const positionAtTimeSQL = `-- archive.beforeTime
 select least(min(e.position) - 1, $2) from leat.events e where e.at > $1`
 
-// boundarySQL moves the position $1 back until it no longer splits the events of one command. A span [a,b) means that
+// commandBoundarySQL moves the position $1 back until it no longer splits the events of one command. A span [a,b) means that
 // events a and b belong to the same command. $2 holds the spans recorded in the manifest. The last three UNION branches
 // infer spans from the events where none are recorded: if $3 is true, or for events before a restore. Inferred spans
 // also replace any recorded span from an edited event to its erasure, which earlier releases mistook for one command.
-const boundarySQL = `-- archive.boundary
+const commandBoundarySQL = `-- archive.boundary
 with recorded (span) as (
     select unnest(m::int8multirange) from unnest($2::text[]) m
 ), mistaken as materialized (
@@ -57,9 +57,9 @@ with recorded (span) as (
 )
 select coalesce((select lower(s) - 1 from unnest((select range_agg(span) from spans)) s where s @> $1::bigint), $1)`
 
-// cutSQL deletes the events after the restore point, except those that describe earlier events, so that an erasure is
+// truncateLogSQL deletes the events after the restore point, except those that describe earlier events, so that an erasure is
 // never undone.
-const cutSQL = `-- archive.cut
+const truncateLogSQL = `-- archive.cut
 delete from leat.events e
 where e.position > $1 and e.position <= $2
   and case
@@ -80,7 +80,7 @@ func (r *Restore) truncateLog(ctx context.Context, tx pgx.Tx) error {
 	end := r.manifest.Last()
 	wanted := min(cmp.Or(r.config.Until, end), end)
 	if !r.config.UntilTime.IsZero() {
-		if err := tx.QueryRow(ctx, beforeTimeSQL, r.config.UntilTime, wanted).Scan(&wanted); err != nil {
+		if err := tx.QueryRow(ctx, positionAtTimeSQL, r.config.UntilTime, wanted).Scan(&wanted); err != nil {
 			return err
 		}
 	}
@@ -94,7 +94,7 @@ func (r *Restore) truncateLog(ctx context.Context, tx pgx.Tx) error {
 	last := wanted
 	for tried := last + 1; last < tried; {
 		tried = last
-		if err := tx.QueryRow(ctx, boundarySQL, tried, spans, inferred).Scan(&last); err != nil {
+		if err := tx.QueryRow(ctx, commandBoundarySQL, tried, spans, inferred).Scan(&last); err != nil {
 			return err
 		}
 	}
@@ -115,11 +115,11 @@ func (r *Restore) truncateLog(ctx context.Context, tx pgx.Tx) error {
 		}
 	}
 	r.result.To = last
-	loaded, err := r.spendVersions(ctx, tx)
+	loaded, err := r.reserveUndoneVersions(ctx, tx)
 	if err != nil {
 		return err
 	}
-	if _, err := tx.Exec(ctx, cutSQL, last, loaded); err != nil {
+	if _, err := tx.Exec(ctx, truncateLogSQL, last, loaded); err != nil {
 		return err
 	}
 	return r.dropSegments(ctx, tx, last+1)
@@ -195,7 +195,7 @@ func (r *Restore) recordBaseState(ctx context.Context, tx pgx.Tx) error {
 	}
 	r.notef("The archive begins at position %d. Retention had dropped the earlier history.", from)
 	var known bool
-	if err := tx.QueryRow(ctx, hasSnapshotSQL, from).Scan(&known); err != nil || known || len(r.gaps) > 0 { // openGaps infers the catalog too
+	if err := tx.QueryRow(ctx, hasSnapshotSQL, from).Scan(&known); err != nil || known || len(r.gaps) > 0 { // prepareGaps infers the catalog too
 		return err
 	}
 	var list string
@@ -218,7 +218,7 @@ func (r *Restore) inferredChannelArgs(before eventstore.Position) []any {
 		ids    []eventstore.ChannelID
 		firsts []eventstore.Position
 	)
-	for _, c := range slices.Concat(r.survey.Channels, r.sealed) {
+	for _, c := range slices.Concat(r.survey.Channels, r.treeFileChannels) {
 		if id := c.ID; c.Declared == 0 && (len(r.gaps) == 0 || c.First <= r.result.To) {
 			if guessed[id] {
 				id = 0 // treat a guessed channel ID as unknown, because verification may have corrected it
@@ -233,23 +233,23 @@ const (
 	setPseudonymKeySQL = `-- archive.setPseudonymKey
 select set_config('leat.pseudonym_key', $1, true)`
 
-	spendUndoneSQL = `-- archive.spendUndone
+	reserveUndoneVersionsSQL = `-- archive.spendUndone
 select (select max(e.position) from leat.events e), exists (select from leat_core.logged_spent(0)) or exists (
     select from leat.events e
     where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and e.data -> 'spentVersions' <> '[]')
 from leat_core.spend_undone($1)`
 )
 
-// spendVersions prevents the reuse of key versions that were assigned after the restore point. It appends events to
+// reserveUndoneVersions prevents the reuse of key versions that were assigned after the restore point. It appends events to
 // record that, and returns the last position before them.
-func (r *Restore) spendVersions(ctx context.Context, tx pgx.Tx) (loaded eventstore.Position, err error) {
+func (r *Restore) reserveUndoneVersions(ctx context.Context, tx pgx.Tx) (loaded eventstore.Position, err error) {
 	key, pseudonyms := r.config.PseudonymKey, false
 	batch := &pgx.Batch{}
 	if key != nil {
 		batch.Queue(setPseudonymKeySQL, hex.EncodeToString(key))
 		batch.Queue(`refresh materialized view leat.pseudonym_key`)
 	}
-	batch.Queue(spendUndoneSQL, r.result.To).QueryRow(func(row pgx.Row) error { return row.Scan(&loaded, &pseudonyms) })
+	batch.Queue(reserveUndoneVersionsSQL, r.result.To).QueryRow(func(row pgx.Row) error { return row.Scan(&loaded, &pseudonyms) })
 	if err = tx.SendBatch(ctx, batch).Close(); pseudonyms && key == nil {
 		r.notef("Without --pseudonym-key, keys of versioned streams may get versions again that they had before an erasure or an earlier restore.")
 	}

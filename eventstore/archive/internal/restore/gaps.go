@@ -34,16 +34,16 @@ func (r *Restore) checkFiles(ctx context.Context) error {
 		switch n := len(r.gaps) - 1; {
 		case failure == nil:
 			f.Tree = f.Tree && treeFailure == nil
-			r.readable = append(r.readable, f)
+			r.readableFiles = append(r.readableFiles, f)
 		case n >= 0 && r.gaps[n][1] == f.From-1:
 			r.gaps[n][1] = f.To
 		default:
 			r.gaps = append(r.gaps, [2]eventstore.Position{f.From, f.To})
 		}
 		done += f.Events
-		r.config.Progress("checking files", done, r.events)
+		r.config.Progress("checking files", done, r.eventCount)
 	}
-	if err := r.damage.Err(); len(r.readable) == 0 {
+	if err := r.damage.Err(); len(r.readableFiles) == 0 {
 		return fmt.Errorf("%w No file is intact", err)
 	} else if err != nil && !r.config.SkipDamaged {
 		return fmt.Errorf("%w To restore the rest, repeat the command with --skip-damaged", err)
@@ -66,14 +66,14 @@ func (r *Restore) findGaps(ctx context.Context, v *verify.Verifier) {
 	slices.SortFunc(r.gaps, func(a, b [2]eventstore.Position) int { return cmp.Compare(a[0], b[0]) })
 }
 
-// identity tells the restores of different files apart, so that a run does not resume another's work.
-func (r *Restore) identity() string {
+// archiveFingerprint tells the restores of different files apart, so that a run does not resume another's work.
+func (r *Restore) archiveFingerprint() string {
 	return strings.Join(append([]string{r.manifest.Digest()}, layout.Blamed(r.damage.Err())...), " without ")
 }
 
-// channelsOf returns a function that finds the channel of a file's events. A name may have passed to another channel
+// channelResolverFor returns a function that finds the channel of a file's events. A name may have passed to another channel
 // in a gap, which only the tree file shows.
-func (r *Restore) channelsOf(f *layout.File) (func(*wire.Event) eventstore.ChannelID, error) {
+func (r *Restore) channelResolverFor(f *layout.File) (func(*wire.Event) eventstore.ChannelID, error) {
 	surveyed := func(e *wire.Event) eventstore.ChannelID { return eventdata.OrZero(r.survey.ChannelOf(e)).ID }
 	if len(r.gaps) == 0 {
 		return surveyed, nil
@@ -84,8 +84,8 @@ func (r *Restore) channelsOf(f *layout.File) (func(*wire.Event) eventstore.Chann
 	}, err
 }
 
-// unsealSQL drops the seals from position $1 on, and the Merkle tree segments from $2 on that are left without a seal.
-const unsealSQL = `-- archive.unseal
+// dropUnverifiableSealsSQL drops the seals from position $1 on, and the Merkle tree segments from $2 on that are left without a seal.
+const dropUnverifiableSealsSQL = `-- archive.unseal
 with seals as (
     select e.position, (e.data ->> 'to')::bigint as covered
     from leat.events e
@@ -96,8 +96,8 @@ with seals as (
 delete from leat.tree_segments t
 where t.last_position >= $2 and t.last_position > (select coalesce(max(s.covered), 0) from seals s where s.position < $1)`
 
-// unseal drops the seals that cannot be verified without the damaged files. The broker seals those events again.
-func (r *Restore) unseal(ctx context.Context, tx pgx.Tx) error {
+// dropUnverifiableSeals drops the seals that cannot be verified without the damaged files. The broker seals those events again.
+func (r *Restore) dropUnverifiableSeals(ctx context.Context, tx pgx.Tx) error {
 	first, from, spared := r.manifest.Files[0], r.damage.List()[0].From, r.result.From
 	for _, fault := range r.overriddenFaults {
 		r.notef("Positions %d to %d do not match their seal: %s.", fault.From, fault.To, fault.Detail)
@@ -108,7 +108,7 @@ func (r *Restore) unseal(ctx context.Context, tx pgx.Tx) error {
 	}
 	r.notef("%s The events from position %d on get new seals, so later checkpoints of the original no longer verify. Start a new archive.",
 		layout.ErrDamaged(r.damage.List()...).Message, max(from, 1))
-	_, err := tx.Exec(ctx, unsealSQL, from, spared)
+	_, err := tx.Exec(ctx, dropUnverifiableSealsSQL, from, spared)
 	if err == nil && first.Kept() && r.result.From > 1 {
 		_, err = eventstore.ImportKeptTx(ctx, tx, first.Seal) // accepts the kept events that are left
 	}
@@ -152,8 +152,8 @@ from written`
 const catalogKnownSQL = `-- archive.catalogKnown
 select leat_core.catalog_known()`
 
-// openGaps drops the empty partitions of the gaps before the restore point, and makes up for lost declarations.
-func (r *Restore) openGaps(ctx context.Context, tx pgx.Tx) error {
+// prepareGaps drops the empty partitions of the gaps before the restore point, and makes up for lost declarations.
+func (r *Restore) prepareGaps(ctx context.Context, tx pgx.Tx) error {
 	gaps := r.gapsBeforeRestorePoint()
 	for _, gap := range gaps {
 		rows, _ := tx.Query(ctx, gapPartitionsSQL, gap[0], gap[1])
@@ -196,10 +196,10 @@ select leat_core.purge_erased(array(
     from leat.events e, unnest(e.origin_ids) o (id), (select range_agg(int8range(g.low, g.high, '[]')) from leat.log_gaps g) g (positions)
     where e.kind = 'message.copied' and g.positions @> o.id), 'leat', 'lost')`
 
-const setBeginSQL = `-- archive.setBegin
+const setLogBeginSQL = `-- archive.setBegin
 update leat.log_begin set first_position = $1`
 
-const trimmedSQL = `-- archive.trimmed
+const trimmedStreamsSQL = `-- archive.trimmed
 select string_agg(format('%s at offset %s', c.name, s.first_offset), ', ' order by c.name)
 from leat.streams s
 join leat.channels c on c.id = s.channel_id
@@ -215,11 +215,11 @@ func (r *Restore) finishGaps(ctx context.Context, tx pgx.Tx) ([]byte, error) {
 		trimmed *string
 	)
 	batch := &pgx.Batch{}
-	batch.Queue(setBeginSQL, 1) // for these statements, leat.log_gaps has to include gaps among the events that retention has kept
+	batch.Queue(setLogBeginSQL, 1) // for these statements, leat.log_gaps has to include gaps among the events that retention has kept
 	batch.Queue(purgeOrphansSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&purged) })
 	batch.Queue(`select leat_core.trim_gaps()`)
-	batch.Queue(setBeginSQL, r.result.From)
-	batch.Queue(trimmedSQL, r.manifest.Last()).QueryRow(func(row pgx.Row) error { return row.Scan(&trimmed) })
+	batch.Queue(setLogBeginSQL, r.result.From)
+	batch.Queue(trimmedStreamsSQL, r.manifest.Last()).QueryRow(func(row pgx.Row) error { return row.Scan(&trimmed) })
 	err := tx.SendBatch(ctx, batch).Close()
 	if purged > 0 {
 		r.notef("%d copies of missing messages were removed from their queues.", purged)

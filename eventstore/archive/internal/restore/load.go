@@ -22,7 +22,7 @@ const (
 	partitionSize = 1 << 23 // in positions; the minimum of leat_core.partition_size
 )
 
-const targetSQL = `-- archive.target
+const targetDatabaseStateSQL = `-- archive.target
 select (select r.archive from leat.archive_restore r),
        exists (select from leat.events) or exists (select from leat.channels),
        exists (select from leat.brokers b where b.until > clock_timestamp())`
@@ -36,10 +36,10 @@ func (r *Restore) begin(ctx context.Context, tx pgx.Tx) error {
 		reserved       *string
 		filled, served bool
 	)
-	switch err := tx.QueryRow(ctx, targetSQL).Scan(&reserved, &filled, &served); {
+	switch err := tx.QueryRow(ctx, targetDatabaseStateSQL).Scan(&reserved, &filled, &served); {
 	case err != nil:
 		return err
-	case reserved != nil && *reserved == r.identity():
+	case reserved != nil && *reserved == r.archiveFingerprint():
 		return nil
 	case reserved != nil:
 		return errors.New("the database holds an unfinished restore of other archive files: finish that one, or use a new database")
@@ -48,10 +48,10 @@ func (r *Restore) begin(ctx context.Context, tx pgx.Tx) error {
 	case served:
 		return errors.New("a broker is running on the database: stop it first")
 	}
-	if _, err := tx.Exec(ctx, beginRestoreSQL, r.identity()); err != nil {
+	if _, err := tx.Exec(ctx, beginRestoreSQL, r.archiveFingerprint()); err != nil {
 		return err
 	}
-	return r.partition(ctx, tx)
+	return r.createPartitions(ctx, tx)
 }
 
 const dropPartitionsSQL = `-- archive.dropPartitions
@@ -68,9 +68,9 @@ select leat_core.make_partitions($2 - setval('leat.position_seq', $1), 1)`
 const setSequenceSQL = `-- archive.setSequence
 select setval('leat.position_seq', $1)`
 
-// partition creates log partitions that end where archive files end, because retention can only drop whole seals
+// createPartitions creates log partitions that end where archive files end, because retention can only drop whole seals
 // (ranges of the hash chain).
-func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
+func (r *Restore) createPartitions(ctx context.Context, tx pgx.Tx) error {
 	batch := &pgx.Batch{}
 	batch.Queue(dropPartitionsSQL)
 	files := r.manifest.Files
@@ -86,7 +86,7 @@ func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
 			ends = append(ends, f.To)
 		}
 	}
-	for _, gap := range r.gaps { // openGaps drops these partitions
+	for _, gap := range r.gaps { // prepareGaps drops these partitions
 		ends = append(ends, gap[0]-1, gap[1])
 	}
 	for _, next := range slices.Sorted(slices.Values(ends)) {
@@ -105,7 +105,7 @@ func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
 }
 
 // Once the log has been truncated to the restore point, it counts as fully loaded.
-const loadedSQL = `-- archive.loaded
+const lastLoadedPositionSQL = `-- archive.loaded
 select case when r.last_position is null then (select coalesce(max(e.position), 0) from leat.events e) else $1 end
 from leat.archive_restore r`
 
@@ -118,8 +118,8 @@ type chunk struct {
 // load copies the events that the log lacks. Decoding and writing overlap.
 func (r *Restore) load(ctx context.Context) error {
 	var loaded eventstore.Position
-	err := r.step(ctx, func(ctx context.Context, tx pgx.Tx) error {
-		return tx.QueryRow(ctx, loadedSQL, r.manifest.Last()).Scan(&loaded)
+	err := r.runLockedStep(ctx, func(ctx context.Context, tx pgx.Tx) error {
+		return tx.QueryRow(ctx, lastLoadedPositionSQL, r.manifest.Last()).Scan(&loaded)
 	})
 	if err != nil {
 		return err
@@ -132,14 +132,14 @@ func (r *Restore) load(ctx context.Context) error {
 	})
 	group.Go(func() error {
 		for c := range chunks {
-			err := r.step(ctx, func(ctx context.Context, tx pgx.Tx) error {
+			err := r.runLockedStep(ctx, func(ctx context.Context, tx pgx.Tx) error {
 				_, err := tx.Conn().PgConn().CopyFrom(ctx, bytes.NewReader(c.rows), logrows.CopySQL)
 				return err
 			})
 			if err != nil {
 				return err
 			}
-			r.config.Progress("loading", c.eventsSoFar, r.events)
+			r.config.Progress("loading", c.eventsSoFar, r.eventCount)
 		}
 		return nil
 	})
@@ -157,13 +157,13 @@ func (r *Restore) encode(ctx context.Context, loaded eventstore.Position, chunks
 			return ctx.Err()
 		}
 	}
-	for _, f := range r.readable {
+	for _, f := range r.readableFiles {
 		if f.To <= loaded {
 			done += f.Events
 			continue
 		}
 		last := f.From - 1
-		channelOf, err := r.channelsOf(&f)
+		channelOf, err := r.channelResolverFor(&f)
 		if err != nil {
 			return err
 		}
@@ -187,17 +187,17 @@ func (r *Restore) encode(ctx context.Context, loaded eventstore.Position, chunks
 	return flush()
 }
 
-// originSQL stores the archived log's origin (its name in signed checkpoints). The next checkpoint gets a new origin,
+// insertLogOriginSQL stores the archived log's origin (its name in signed checkpoints). The next checkpoint gets a new origin,
 // and refers to this one as its predecessor.
-const originSQL = `-- archive.origin
+const insertLogOriginSQL = `-- archive.origin
 insert into leat.log_origin (origin, restored) values ($1, -1)`
 
 // loadTree stores the Merkle tree segments of all files. The seals (log digests) of this release cannot be verified
 // without them.
 func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 	origin, named := "", map[eventstore.ChannelID]bool{}
-	for i := range r.readable {
-		t, _, err := r.readable[i].OpenTree(r.dir)
+	for i := range r.readableFiles {
+		t, _, err := r.readableFiles[i].OpenTree(r.dir)
 		if err != nil {
 			return err
 		}
@@ -209,7 +209,7 @@ func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 		for _, s := range t.Segments {
 			for id, name := range s.Channels {
 				if len(r.gaps) > 0 && !named[id] {
-					named[id], r.sealed = true, append(r.sealed, &logrows.Channel{Name: name, ID: id, First: s.To})
+					named[id], r.treeFileChannels = true, append(r.treeFileChannels, &logrows.Channel{Name: name, ID: id, First: s.To})
 				}
 			}
 			if err := eventstore.ImportSegmentTx(ctx, tx, &s); err != nil {
@@ -223,7 +223,7 @@ func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 	if origin == "" {
 		return nil
 	}
-	_, err := tx.Exec(ctx, originSQL, origin)
+	_, err := tx.Exec(ctx, insertLogOriginSQL, origin)
 	return err
 }
 

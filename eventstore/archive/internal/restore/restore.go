@@ -53,17 +53,17 @@ type Restore struct {
 	config           Config
 	dir              storage.Store
 	manifest         layout.Manifest
-	events           int64
+	eventCount       int64
 	survey           *logrows.Survey
 	guessedChannels  []eventstore.GuessedChannel
 	seals            []eventstore.Seal       // seals whose log.sealed events come after the archive's end
 	overriddenFaults []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
 	verified         verify.Verified
 
-	damage   *layout.DamageList
-	readable []layout.File            // the files to load; those with a damaged tree file are marked as having none
-	gaps     [][2]eventstore.Position // the ranges without events, with both ends
-	sealed   []*logrows.Channel       // the channels that the tree files name
+	damage           *layout.DamageList
+	readableFiles    []layout.File            // the files to load; those with a damaged tree file are marked as having none
+	gaps             [][2]eventstore.Position // the ranges without events, with both ends
+	treeFileChannels []*logrows.Channel       // the channels that the tree files name
 
 	pool   *pgxpool.Pool
 	result Restored
@@ -86,16 +86,16 @@ func New(ctx context.Context, config Config) (r *Restore, err error) {
 		if f.From < 1 || f.To < f.From || f.Seal <= f.To {
 			return nil, fmt.Errorf("the manifest has wrong positions for %s", f.Name)
 		}
-		r.events += f.Events
+		r.eventCount += f.Events
 	}
 	if err := r.checkFiles(ctx); err != nil {
 		return nil, err
 	}
-	r.survey, err = logrows.NewSurvey(ctx, r.dir, r.readable, r.result.From, func(done int64) { config.Progress("reading channels", done, r.events) })
+	r.survey, err = logrows.NewSurvey(ctx, r.dir, r.readableFiles, r.result.From, func(done int64) { config.Progress("reading channels", done, r.eventCount) })
 	if err != nil {
 		return nil, err
 	}
-	if err := r.survey.IdentifyAll(r.dir, r.readable); err != nil {
+	if err := r.survey.IdentifyAll(r.dir, r.readableFiles); err != nil {
 		return nil, err
 	}
 	r.guessedChannels = r.survey.Guess()
@@ -109,31 +109,31 @@ func New(ctx context.Context, config Config) (r *Restore, err error) {
 // models. After an error or a kill, another Run continues; it may call rebuild again.
 func (r *Restore) Run(ctx context.Context, pool *pgxpool.Pool, rebuild func(context.Context) error) (Restored, error) {
 	r.pool, r.dir = pool, r.dir.With(ctx)
-	if err := r.step(ctx, r.begin); err != nil {
+	if err := r.runLockedStep(ctx, r.begin); err != nil {
 		return Restored{}, err
 	}
 	if err := r.load(ctx); err != nil {
 		return Restored{}, fmt.Errorf("load the events: %w", err)
 	}
-	if err := r.step(ctx, r.verifyAndTruncate); err != nil {
+	if err := r.runLockedStep(ctx, r.verifyAndTruncate); err != nil {
 		return Restored{}, err
 	}
 	r.config.Progress("rebuilding", 0, 1)
 	if err := rebuild(ctx); err != nil {
 		return Restored{}, err
 	}
-	if err := r.step(ctx, r.finish); err != nil {
+	if err := r.runLockedStep(ctx, r.finish); err != nil {
 		return Restored{}, fmt.Errorf("finish the restore: %w", err)
 	}
 	return r.result, nil
 }
 
 // The lock makes a new run wait for a killed run's last transaction. Nothing else uses the database during a restore.
-const beginStep = `set local idle_in_transaction_session_timeout = 0; set local lock_timeout = 0; lock table leat.archive_restore in exclusive mode`
+const beginStepSQL = `set local idle_in_transaction_session_timeout = 0; set local lock_timeout = 0; lock table leat.archive_restore in exclusive mode`
 
-func (r *Restore) step(ctx context.Context, do func(context.Context, pgx.Tx) error) error {
+func (r *Restore) runLockedStep(ctx context.Context, do func(context.Context, pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, r.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, beginStep); err != nil {
+		if _, err := tx.Exec(ctx, beginStepSQL); err != nil {
 			return err
 		}
 		return do(ctx, tx)
@@ -169,7 +169,7 @@ func (r *Restore) verifyAndTruncate(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, `alter table leat.events disable trigger append_only; analyze leat.events`); err != nil {
 		return err
 	}
-	for _, part := range []func(context.Context, pgx.Tx) error{r.loadTree, r.verify, r.truncateLog, r.recordBaseState, r.openGaps} {
+	for _, part := range []func(context.Context, pgx.Tx) error{r.loadTree, r.verify, r.truncateLog, r.recordBaseState, r.prepareGaps} {
 		if err := part(ctx, tx); err != nil {
 			return err
 		}
@@ -213,15 +213,15 @@ func hasRows(ctx context.Context, pool *pgxpool.Pool, table string) (found bool,
 const finishErasuresSQL = `-- archive.finishErasures
 select leat_core.finish_erasures()`
 
-const lastTimeSQL = `-- archive.lastTime
+const lastEventTimeSQL = `-- archive.lastTime
 select max(e.at) from (select e.at from leat.events e where e.position <= $1 order by e.position desc limit 100000) e`
 
 const beginEpochSQL = `-- archive.beginEpoch
 select (leat_core.begin_epoch($1, jsonb_strip_nulls(jsonb_build_object('archive', $2::text, 'missing', $3::jsonb))) ->> 'epoch')::bigint`
 
-// notRestoredSQL lists what the restore could not bring back, such as passwords. Each row is a note for the operator, with
+// unrestoredItemsSQL lists what the restore could not bring back, such as passwords. Each row is a note for the operator, with
 // the names that it concerns.
-const notRestoredSQL = `-- archive.notRestored
+const unrestoredItemsSQL = `-- archive.notRestored
 with declared as (
     select distinct on (1) e.data ->> 'schedule' as name, e.kind
     from leat.events e
@@ -259,7 +259,7 @@ order by m.note`
 
 // finish begins a new epoch on the rebuilt read models, and releases the database to brokers.
 func (r *Restore) finish(ctx context.Context, tx pgx.Tx) error {
-	if err := tx.QueryRow(ctx, lastTimeSQL, r.result.To).Scan(&r.result.At); err != nil {
+	if err := tx.QueryRow(ctx, lastEventTimeSQL, r.result.To).Scan(&r.result.At); err != nil {
 		return err
 	}
 	r.result.At = r.result.At.UTC()
@@ -273,7 +273,7 @@ func (r *Restore) finish(ctx context.Context, tx pgx.Tx) error {
 	batch.Queue(`select leat_core.notice_restore(true)`) // records the identity of this database
 	batch.Queue(beginEpochSQL, r.result.At, r.manifest.Digest(), missing).QueryRow(func(row pgx.Row) error { return row.Scan(&r.result.Epoch) })
 	batch.Queue(finishErasuresSQL)
-	batch.Queue(notRestoredSQL).Query(func(rows pgx.Rows) (err error) {
+	batch.Queue(unrestoredItemsSQL).Query(func(rows pgx.Rows) (err error) {
 		r.result.Notes, err = pgx.AppendRows(r.result.Notes, rows, pgx.RowTo[string])
 		return err
 	})

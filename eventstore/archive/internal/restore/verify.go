@@ -14,7 +14,7 @@ import (
 )
 
 // A message that was erased after it left the log cannot be verified, because its digests were not kept.
-const unprovableSQL = `-- archive.unprovable
+const hasUnverifiableErasureSQL = `-- archive.unprovable
 select exists (
     select
     from leat.events e
@@ -31,7 +31,7 @@ where e.channel_id is null and e.message_ids is not null and e.kind = 'log.seale
 
 // verifyFiles fails if Verify does, unless Reseal is set.
 func (r *Restore) verifyFiles(ctx context.Context) error {
-	v := verify.New(verify.Config{}, r.dir, &r.manifest, r.damage, func(done int64) { r.config.Progress("verifying files", done, r.events) })
+	v := verify.New(verify.Config{}, r.dir, &r.manifest, r.damage, func(done int64) { r.config.Progress("verifying files", done, r.eventCount) })
 	err := v.Run(ctx)
 	r.findGaps(ctx, v)
 	switch {
@@ -61,9 +61,9 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 		r.notef("Only receipts confirm the erasures in %s, and a restore does not check them. Run leat verify --archive with --key.", strings.Join(files, ", "))
 	}
 	if r.damage.Err() != nil {
-		return r.unseal(ctx, tx)
+		return r.dropUnverifiableSeals(ctx, tx)
 	}
-	faults, err := r.faults(ctx, tx)
+	faults, err := r.findChainFaults(ctx, tx)
 	if first := r.manifest.Files[0]; err == nil && first.Kept() {
 		var earlier []eventstore.ChainFault
 		earlier, err = eventstore.ImportKeptTx(ctx, tx, first.Seal)
@@ -78,7 +78,7 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 	why := "have a message that was erased only in the archive"
 	for _, f := range faults {
 		var unprovable bool
-		if err := tx.QueryRow(ctx, unprovableSQL, f.From, f.To, r.manifest.Last()+1, r.manifest.LastErasure()).Scan(&unprovable); err != nil {
+		if err := tx.QueryRow(ctx, hasUnverifiableErasureSQL, f.From, f.To, r.manifest.Last()+1, r.manifest.LastErasure()).Scan(&unprovable); err != nil {
 			return err
 		}
 		if unprovable {
@@ -103,9 +103,9 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 	return r.dropSegments(ctx, tx, faults[0].From)
 }
 
-// faults verifies the restored log's hash chain, and returns the mismatches. It computes digests in the storage format
+// findChainFaults verifies the restored log's hash chain, and returns the mismatches. It computes digests in the storage format
 // of the release that started the archive. If the events do not reveal that format, it tries both.
-func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFault, error) {
+func (r *Restore) findChainFaults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFault, error) {
 	begin, end := r.result.From-1, r.manifest.End()
 	current := eventstore.ImportedLog{
 		Begin: eventstore.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessedChannels,
@@ -119,7 +119,7 @@ func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFaul
 	}
 	if begin > 0 {
 		for _, log := range []eventstore.ImportedLog{current, format1} {
-			if intact, err := attempt(ctx, tx, &log); intact || err != nil {
+			if intact, err := verifyInSavepoint(ctx, tx, &log); intact || err != nil {
 				return nil, err
 			}
 		}
@@ -127,8 +127,8 @@ func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFaul
 	return current.VerifyTx(ctx, tx)
 }
 
-// attempt runs a verification, and rolls back its changes if it finds a fault.
-func attempt(ctx context.Context, tx pgx.Tx, log *eventstore.ImportedLog) (intact bool, err error) {
+// verifyInSavepoint runs a verification, and rolls back its changes if it finds a fault.
+func verifyInSavepoint(ctx context.Context, tx pgx.Tx, log *eventstore.ImportedLog) (intact bool, err error) {
 	savepoint, err := tx.Begin(ctx)
 	if err != nil {
 		return false, err
@@ -139,9 +139,9 @@ func attempt(ctx context.Context, tx pgx.Tx, log *eventstore.ImportedLog) (intac
 	return true, savepoint.Commit(ctx)
 }
 
-// unappliedSQL returns the events with unapplied erasures: erased messages that still have a payload, and events edited
+// unappliedErasuresSQL returns the events with unapplied erasures: erased messages that still have a payload, and events edited
 // by erasures after $1.
-const unappliedSQL = `-- archive.unapplied
+const unappliedErasuresSQL = `-- archive.unapplied
 select e.position
 from leat.events x, unnest(x.message_ids) i (id), leat.events e
 where x.kind = 'message.erased' and leat_core.is_rare(x.kind, x.data) and e.position = i.id and e.payload is not null
@@ -168,7 +168,7 @@ from (
 
 // applyErasures applies the erasures that an interrupted leat archive run did not apply to the files.
 func (r *Restore) applyErasures(ctx context.Context, tx pgx.Tx) error {
-	rows, _ := tx.Query(ctx, unappliedSQL, r.manifest.Erased)
+	rows, _ := tx.Query(ctx, unappliedErasuresSQL, r.manifest.Erased)
 	positions, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
 	if err != nil || len(positions) == 0 {
 		return err

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	timeout                 = 2 * time.Minute // timeout of a small request, including retries
+	requestTimeout          = 2 * time.Minute // timeout of a small request, including retries
 	minUploadBytesPerSecond = 64 << 10        // bytes per second
 	maxPutBytes             = 5 << 30         // S3 takes larger objects only in parts
 )
@@ -80,7 +80,7 @@ func (b *bucket) wrapError(op, name string, err error) error {
 		err = fs.ErrNotExist
 	case code == minio.PreconditionFailed, code == "ConditionalRequestConflict", errors.Is(err, ErrChanged):
 		err = ErrChanged
-	case code == "InvalidRange", errors.Is(err, errNoBytes): // a bad byte range does not mean that the bucket is unavailable
+	case code == "InvalidRange", errors.Is(err, errEmptyRange): // a bad byte range does not mean that the bucket is unavailable
 		err = fmt.Errorf("it is shorter than the manifest says: %w", io.ErrUnexpectedEOF)
 	case code != "":
 		err = fmt.Errorf("%w: %s: %w", ErrUnavailable, code, err)
@@ -94,7 +94,7 @@ func (b *bucket) wrapError(op, name string, err error) error {
 
 func (b *bucket) Open(name string, size int64) (File, error) {
 	if size == UnknownSize {
-		ctx, cancel := context.WithTimeout(b.ctx, timeout)
+		ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 		defer cancel()
 		info, err := b.client.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
 		if err != nil {
@@ -120,7 +120,7 @@ func (b *bucket) Load(name string) ([]byte, Version, error) {
 func (b *bucket) List() (map[string]int64, error) {
 	ctx, cancel := context.WithCancel(b.ctx)
 	defer cancel()
-	stalled := time.AfterFunc(timeout, cancel)
+	stalled := time.AfterFunc(requestTimeout, cancel)
 	defer stalled.Stop()
 	sizes := map[string]int64{}
 	for info := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix}) {
@@ -128,7 +128,7 @@ func (b *bucket) List() (map[string]int64, error) {
 			return nil, b.wrapError("list", "", info.Err)
 		}
 		sizes[strings.TrimPrefix(info.Key, b.prefix)] = info.Size
-		stalled.Reset(timeout)
+		stalled.Reset(requestTimeout)
 	}
 	return sizes, b.wrapError("list", "", ctx.Err()) // the iterator stops without an error when its context ends
 }
@@ -147,7 +147,7 @@ func (b *bucket) Write(name string, write func(*os.File) error) error {
 }
 
 func (b *bucket) put(name string, content *io.SectionReader, options minio.PutObjectOptions) (Version, error) {
-	ctx, cancel := context.WithTimeout(b.ctx, timeout+time.Duration(content.Size()/minUploadBytesPerSecond)*time.Second)
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout+time.Duration(content.Size()/minUploadBytesPerSecond)*time.Second)
 	defer cancel()
 	// Buckets with Object Lock require the MD5. Multipart upload is disabled, so that a killed process leaves no
 	// orphaned parts.
@@ -184,7 +184,7 @@ func (b *bucket) Swap(name string, data []byte, old Version) (Version, error) {
 }
 
 func (b *bucket) Remove(name string) error {
-	ctx, cancel := context.WithTimeout(b.ctx, timeout)
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
 	err := b.wrapError("remove", name, b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
 	if errors.Is(err, fs.ErrNotExist) {

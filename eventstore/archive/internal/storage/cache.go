@@ -10,9 +10,9 @@ import (
 
 // Cache size limits. The most recently opened files are never evicted, because they may still be in use.
 const (
-	cachedBytes = 1 << 30
-	cachedFiles = 1000
-	inUse       = 4
+	maxCachedBytes = 1 << 30
+	maxCachedFiles = 1000
+	minCachedFiles = 4
 )
 
 // Cache is a Store that downloads each file of a bucket once, as a whole, for a caller that reads it several times. The copies are
@@ -28,10 +28,10 @@ type downloadCache struct {
 }
 
 type download struct {
-	name string
-	file *os.File
-	size int64
-	kept bool
+	name      string
+	file      *os.File
+	size      int64
+	evictLast bool
 }
 
 // NewCache returns a Cache, which has to be closed.
@@ -54,8 +54,8 @@ func (c Cache) Open(name string, size int64) (File, error) {
 		}
 	}
 	c.list, c.bytes = append(c.list, d), c.bytes+d.size
-	for len(c.list) > inUse && (c.bytes > cachedBytes || len(c.list) > cachedFiles) {
-		spare := slices.IndexFunc(c.list[:len(c.list)-inUse], func(d *download) bool { return !d.kept })
+	for len(c.list) > minCachedFiles && (c.bytes > maxCachedBytes || len(c.list) > maxCachedFiles) {
+		spare := slices.IndexFunc(c.list[:len(c.list)-minCachedFiles], func(d *download) bool { return !d.evictLast })
 		c.drop(c.list[max(spare, 0)].name)
 	}
 	return localFile{io.NewSectionReader(d.file, 0, d.size), io.NopCloser(nil)}, nil
@@ -81,7 +81,7 @@ func (c Cache) download(name string) (*download, error) {
 // Keep marks a cached file to be evicted last.
 func (c Cache) Keep(name string) {
 	for _, d := range c.list {
-		d.kept = d.kept || d.name == name
+		d.evictLast = d.evictLast || d.name == name
 	}
 }
 

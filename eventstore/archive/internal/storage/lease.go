@@ -12,7 +12,7 @@ import (
 
 const (
 	leaseName          = "lock.json"
-	leaseTime          = 15 * time.Second // a lease expires this long after its last renewal
+	leaseTTL           = 15 * time.Second // a lease expires this long after its last renewal
 	leaseRenewInterval = 2 * time.Second
 )
 
@@ -26,10 +26,10 @@ func (b *bucket) Lock() (unlock func() error, err error) {
 	// The lease is also released after ctx has ended, so that the next writer need not wait.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx))
 	stop, ended := make(chan struct{}), make(chan struct{})
-	probed := b.probe()
+	probed := b.checkConditionalPut()
 	go func() {
 		defer close(ended)
-		b.withContext(ctx).keepLease(version, stop)
+		b.withContext(ctx).renewLeaseLoop(version, stop)
 	}()
 	unlock = func() error {
 		defer cancel()
@@ -44,8 +44,8 @@ func (b *bucket) Lock() (unlock func() error, err error) {
 	return unlock, nil
 }
 
-// leaseText returns random content for the lease object, so that each write gives it a new version.
-func leaseText() []byte { return fmt.Appendf(nil, "{\"lease\": %q}\n", rand.Text()) }
+// newLeaseJSON returns random content for the lease object, so that each write gives it a new version.
+func newLeaseJSON() []byte { return fmt.Appendf(nil, "{\"lease\": %q}\n", rand.Text()) }
 
 // acquire takes the archive's lease. If another writer holds it, acquire waits until it is released or expires, and
 // returns ErrLocked if it is renewed instead.
@@ -60,8 +60,8 @@ func (b *bucket) acquire() (Version, error) {
 			return "", err
 		case !free && first != "" && lease.version != first:
 			return "", fmt.Errorf("%s %w", b, ErrLocked)
-		case free, lease.age > leaseTime, time.Since(began) > leaseTime:
-			version, err := b.Swap(leaseName, leaseText(), lease.version)
+		case free, lease.age > leaseTTL, time.Since(began) > leaseTTL:
+			version, err := b.Swap(leaseName, newLeaseJSON(), lease.version)
 			if errors.Is(err, ErrChanged) {
 				err = fmt.Errorf("%s %w", b, ErrLocked)
 			}
@@ -76,8 +76,8 @@ func (b *bucket) acquire() (Version, error) {
 	}
 }
 
-// keepLease renews the lease until stop, and then releases it. If either fails, the lease expires.
-func (b *bucket) keepLease(version Version, stop <-chan struct{}) {
+// renewLeaseLoop renews the lease until stop, and then releases it. If either fails, the lease expires.
+func (b *bucket) renewLeaseLoop(version Version, stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
@@ -87,7 +87,7 @@ func (b *bucket) keepLease(version Version, stop <-chan struct{}) {
 			return
 		case <-time.After(leaseRenewInterval):
 		}
-		if next, err := b.Swap(leaseName, leaseText(), version); err == nil {
+		if next, err := b.Swap(leaseName, newLeaseJSON(), version); err == nil {
 			version = next
 		} else if errors.Is(err, ErrChanged) {
 			return
@@ -95,14 +95,14 @@ func (b *bucket) keepLease(version Version, stop <-chan struct{}) {
 	}
 }
 
-// probe checks that the server enforces conditional writes, by trying two that must fail. Some servers accept
+// checkConditionalPut checks that the server enforces conditional writes, by trying two that must fail. Some servers accept
 // conditions but ignore them.
-func (b *bucket) probe() error {
+func (b *bucket) checkConditionalPut() error {
 	if b.supportsConditionalPut.Load() {
 		return nil
 	}
 	for _, wrong := range []Version{"", "00000000000000000000000000000000"} {
-		if _, err := b.putIf(leaseName, leaseText(), wrong); err == nil {
+		if _, err := b.putIf(leaseName, newLeaseJSON(), wrong); err == nil {
 			return errors.Join(fmt.Errorf("the server of %s ignores conditional writes (If-Match and If-None-Match), "+
 				"so two writers could damage the archive", b), b.Remove(leaseName))
 		} else if !errors.Is(err, ErrChanged) {

@@ -12,8 +12,8 @@ import (
 // maxEmptyRetries is how many responses in a row may break off without any data.
 const maxEmptyRetries = 3
 
-// errNoBytes marks an empty response, which some servers send for a range beyond the end of an object.
-var errNoBytes = errors.New("the range is empty")
+// errEmptyRange marks an empty response, which some servers send for a range beyond the end of an object.
+var errEmptyRange = errors.New("the range is empty")
 
 // object is a File in a bucket. It resumes a response that breaks off or stalls.
 type object struct {
@@ -34,14 +34,14 @@ func (o *object) Size() int64 { return o.size }
 func (o *object) Read(p []byte) (n int, err error) {
 	for range maxEmptyRetries {
 		if o.body == nil && o.offset != o.size {
-			if err := o.request(); err != nil {
+			if err := o.requestRemainingBytes(); err != nil {
 				return 0, o.bucket.wrapError("read", o.name, err)
 			}
 		}
 		if o.offset == o.size {
 			return 0, io.EOF
 		}
-		stalled := time.AfterFunc(timeout, o.cancel)
+		stalled := time.AfterFunc(requestTimeout, o.cancel)
 		n, err = o.body.Read(p[:min(int64(len(p)), o.size-o.offset)])
 		stalled.Stop()
 		if o.offset += int64(n); err != nil {
@@ -57,8 +57,8 @@ func (o *object) Read(p []byte) (n int, err error) {
 	return 0, o.bucket.wrapError("read", o.name, err)
 }
 
-// request asks for the rest of the object.
-func (o *object) request() error {
+// requestRemainingBytes asks for the rest of the object.
+func (o *object) requestRemainingBytes() error {
 	var options minio.GetObjectOptions
 	if o.size != UnknownSize {
 		if err := options.SetRange(o.offset, o.size-1); err != nil {
@@ -66,7 +66,7 @@ func (o *object) request() error {
 		}
 	}
 	ctx, cancel := context.WithCancel(o.bucket.ctx)
-	defer time.AfterFunc(timeout, cancel).Stop()
+	defer time.AfterFunc(requestTimeout, cancel).Stop()
 	body, info, header, err := o.bucket.client.GetObject(ctx, o.bucket.name, o.bucket.prefix+o.name, options)
 	if err != nil {
 		cancel()
@@ -79,7 +79,7 @@ func (o *object) request() error {
 	case o.offset > 0 && header.Get("Content-Range") == "":
 		err = errors.New("the server ignores ranges")
 	case o.size != UnknownSize && info.Size == 0:
-		err = errNoBytes
+		err = errEmptyRange
 	case o.size == UnknownSize && info.Size < 0:
 		err = errors.New("the server does not tell the size")
 	case o.size == UnknownSize:

@@ -15,9 +15,9 @@ import (
 	"github.com/minio/minio-go/v7/pkg/signer"
 )
 
-// router sends the S3 library's requests to the host that the AWS CLI would use, and follows region redirects. By
+// regionTransport sends the S3 library's requests to the host that the AWS CLI would use, and follows region redirects. By
 // itself, the library replaces Amazon hosts from its own table, and ignores such redirects once a region is set.
-type router struct {
+type regionTransport struct {
 	next   http.RoundTripper
 	creds  *credentials.Credentials
 	host   func(region string) string
@@ -26,7 +26,7 @@ type router struct {
 
 var regionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,62}$`)
 
-func (r *router) RoundTrip(req *http.Request) (*http.Response, error) {
+func (r *regionTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	region, _ := r.region.Load().(string)
 	authorization := req.Header.Get("Authorization")
 	if region == "" || !strings.Contains(authorization, "/s3/aws4_request") { // pass non-S3 requests, such as those that fetch credentials, through unchanged

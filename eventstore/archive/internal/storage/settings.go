@@ -52,7 +52,7 @@ func newClient(bucket string, transport http.RoundTripper) (*minio.Client, error
 			return nil, err
 		}
 	}
-	provider, err := providerOf(profile)
+	provider, err := credentialsProviderFor(profile)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func newClient(bucket string, transport http.RoundTripper) (*minio.Client, error
 	if style := profile["s3.addressing_style"]; style == "virtual" || style != "path" && s3utils.IsVirtualHostSupported(*endpoint, bucket) {
 		lookup, subdomain = minio.BucketLookupDNS, bucket+"."
 	}
-	route := &router{next: transport, creds: credentials.New(provider), host: func(region string) string {
+	route := &regionTransport{next: transport, creds: credentials.New(provider), host: func(region string) string {
 		if amazon {
 			return subdomain + amazonHost(region, fips, dualStack)
 		}
@@ -130,9 +130,9 @@ func readProfile() (map[string]string, error) {
 	return settings, nil
 }
 
-// providerOf chooses one credentials provider. The library's provider chain would hide their errors, and fall back to
+// credentialsProviderFor chooses one credentials provider. The library's provider chain would hide their errors, and fall back to
 // anonymous access.
-func providerOf(profile map[string]string) (credentials.Provider, error) {
+func credentialsProviderFor(profile map[string]string) (credentials.Provider, error) {
 	set := func(name string) bool { return os.Getenv(name) != "" }
 	switch {
 	case set("AWS_ACCESS_KEY_ID") != set("AWS_SECRET_ACCESS_KEY"):
@@ -144,21 +144,21 @@ func providerOf(profile map[string]string) (credentials.Provider, error) {
 	case cmp.Or(profile["aws_access_key_id"], profile["credential_process"], profile["sso_role_name"]) != "":
 		return &credentials.FileAWSCredentials{}, nil
 	case set("AWS_WEB_IDENTITY_TOKEN_FILE"):
-		return role{&credentials.IAM{Endpoint: os.Getenv("AWS_ENDPOINT_URL_STS")}}, nil
+		return iamRoleProvider{&credentials.IAM{Endpoint: os.Getenv("AWS_ENDPOINT_URL_STS")}}, nil
 	case set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), set("AWS_CONTAINER_CREDENTIALS_FULL_URI"):
-		return role{&credentials.IAM{}}, nil
+		return iamRoleProvider{&credentials.IAM{}}, nil
 	case strings.EqualFold(strings.TrimSpace(os.Getenv("AWS_EC2_METADATA_DISABLED")), "true"):
 		return nil, errNoCredentials
 	}
-	return role{&credentials.IAM{Endpoint: strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")}}, nil
+	return iamRoleProvider{&credentials.IAM{Endpoint: strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")}}, nil
 }
 
 var errNoCredentials = errors.New("found no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE")
 
-// role gets the temporary credentials of a pod, a container or an instance.
-type role struct{ *credentials.IAM }
+// iamRoleProvider gets the temporary credentials of a pod, a container or an instance.
+type iamRoleProvider struct{ *credentials.IAM }
 
-func (r role) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+func (r iamRoleProvider) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
 	value, err := r.IAM.RetrieveWithCredContext(cc)
 	if err != nil {
 		err = fmt.Errorf("%w (asking for those of a role: %w)", errNoCredentials, err)

@@ -12,27 +12,27 @@ import (
 
 // records collects an archive's bookkeeping events: rewrites, archived ranges, retention and restores.
 type records struct {
-	chain         eventstore.OfflineChain
-	erasures      tree.Erasures
-	rewrites      map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
-	archived      map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
-	rewrittenEnds map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
-	drops         map[eventstore.Position]drop
-	droppedTo     eventstore.Position      // the end of what retention has dropped
-	lastRestore   eventstore.Position      // the last log.restored event
-	Missing       [][2]eventstore.Position // what restores have gone on without
+	chain             eventstore.OfflineChain
+	erasures          tree.Erasures
+	rewrites          map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
+	rangesByChecksum  map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
+	rewrittenFileEnds map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
+	drops             map[eventstore.Position]logDroppedData
+	droppedTo         eventstore.Position      // the end of what retention has dropped
+	lastRestore       eventstore.Position      // the last log.restored event
+	Missing           [][2]eventstore.Position // what restores have gone on without
 }
 
-// drop is the data of a log.dropped event.
-type drop struct {
+// logDroppedData is the data of a log.dropped event.
+type logDroppedData struct {
 	To   eventstore.Position `json:"to"`
 	Kept []eventstore.Block  `json:"kept"`
 }
 
 func newRecords() records {
 	return records{
-		rewrites: map[tree.Rewrite]bool{}, archived: map[eventstore.Digest]eventstore.ArchivedRange{},
-		rewrittenEnds: map[eventstore.Position]bool{}, drops: map[eventstore.Position]drop{},
+		rewrites: map[tree.Rewrite]bool{}, rangesByChecksum: map[eventstore.Digest]eventstore.ArchivedRange{},
+		rewrittenFileEnds: map[eventstore.Position]bool{}, drops: map[eventstore.Position]logDroppedData{},
 	}
 }
 
@@ -41,7 +41,7 @@ func (r *records) addEvent(e *wire.Event) (err error) {
 	case eventstore.LogArchived:
 		var file eventstore.ArchivedRange
 		err = json.Unmarshal(e.Data, &file)
-		r.archived[file.SHA256], r.rewrittenEnds[file.To] = file, r.rewrittenEnds[file.To] || file.Erased > 0
+		r.rangesByChecksum[file.SHA256], r.rewrittenFileEnds[file.To] = file, r.rewrittenFileEnds[file.To] || file.Erased > 0
 	case eventstore.LogResealed:
 		var data tree.Resealed
 		err = json.Unmarshal(e.Data, &data)
@@ -49,7 +49,7 @@ func (r *records) addEvent(e *wire.Event) (err error) {
 			r.rewrites[rewrite] = true
 		}
 	case eventstore.LogDropped:
-		var d drop
+		var d logDroppedData
 		if err = json.Unmarshal(e.Data, &d); d.To < e.Position {
 			r.drops[e.Position], r.droppedTo = d, max(r.droppedTo, d.To)
 		}
@@ -82,7 +82,7 @@ func (v *Verifier) checkReceipts(context.Context) error {
 		if v.Keys == nil {
 			v.Result.UncheckedReceipts = append(v.Result.UncheckedReceipts, f.Name)
 		}
-		if v.archived[f.SHA256] = f.Archived(); v.Checkpoint != nil {
+		if v.rangesByChecksum[f.SHA256] = f.Archived(); v.Checkpoint != nil {
 			*v.Result.ErasuresSince++
 		}
 	}
@@ -96,22 +96,22 @@ func (v *Verifier) mayLackErasure(c *tree.Claim) bool {
 	return c.Position <= v.lastRestore || c.Position <= v.droppedTo && c.Marker < v.Result.From
 }
 
-// checkClaims verifies that a recorded erasure justifies every rewritten field in the archive. If the new value cannot
+// checkRewrittenFields verifies that a recorded erasure justifies every rewritten field in the archive. If the new value cannot
 // be derived from the erasure alone, the log must also have recorded that value or the rewritten file's checksum,
 // because the archive hashes rewritten fields with its own salts.
-func (v *Verifier) checkClaims(context.Context) error {
+func (v *Verifier) checkRewrittenFields(context.Context) error {
 	for i := range v.manifest.Files {
-		f, claims := &v.manifest.Files[i], v.claims[i]
+		f, claims := &v.manifest.Files[i], v.rewriteClaimsByFile[i]
 		for n := range claims {
 			c := &claims[n]
 			if n == 0 || claims[n-1].Position != c.Position {
 				v.Result.Erased++
 			}
-			accounted, confirmed := v.erasures.Account(c) > 0, v.rewrites[c.Rewrite] || v.archived[f.SHA256].Erased > 0
+			accounted, confirmed := v.erasures.Account(c) > 0, v.rewrites[c.Rewrite] || v.rangesByChecksum[f.SHA256].Erased > 0
 			switch {
 			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
 			case c.Position < v.damagedTo: // the erasure's events may be in a damaged file
-			case (accounted || c.Marker == 0) && f.Kept() && f.Erased > 0 && !v.rewrittenEnds[f.To]:
+			case (accounted || c.Marker == 0) && f.Kept() && f.Erased > 0 && !v.rewrittenFileEnds[f.To]:
 				v.markUnproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
 			case accounted:
 				v.Doubt = c.Position

@@ -36,7 +36,7 @@ func (v *Verifier) checkChain(ctx context.Context) error {
 	c := unsaltedCheck{Verifier: v, survey: survey, guessedChannels: survey.Guess(), seals: seals}
 	for i := range m.Files {
 		if v.unsaltedFiles[i] && !m.Files[i].Kept() {
-			if err := c.file(ctx, i); err != nil {
+			if err := c.checkFile(ctx, i); err != nil {
 				return err
 			}
 		}
@@ -44,7 +44,7 @@ func (v *Verifier) checkChain(ctx context.Context) error {
 	if len(c.seals) > 0 {
 		return v.fileChangedError(v.fileOf(c.seals[0].From), "the events of the positions %d to %d are gone", c.seals[0].From, c.seals[0].To)
 	}
-	return c.checkKept(ctx)
+	return c.checkRetainedEvents(ctx)
 }
 
 // unsaltedCheck verifies events that earlier releases hashed without salts. It converts archive lines into database
@@ -55,11 +55,11 @@ type unsaltedCheck struct {
 	guessedChannels []eventstore.GuessedChannel
 	seals           []eventstore.Seal // seals still to check
 
-	rows   [][][]byte // rows of the current seal
-	erased bool       // an event in the sealed range being checked was erased
+	rows            [][][]byte // rows of the current seal
+	rangeHasErasure bool       // an event in the sealed range being checked was erased
 }
 
-func (c *unsaltedCheck) file(ctx context.Context, i int) error {
+func (c *unsaltedCheck) checkFile(ctx context.Context, i int) error {
 	f := &c.manifest.Files[i]
 	_, open, err := f.OpenTree(c.dir)
 	if err != nil {
@@ -69,19 +69,19 @@ func (c *unsaltedCheck) file(ctx context.Context, i int) error {
 		if open.At(e.Position) != nil {
 			return nil
 		}
-		if err := c.compare(i, e.Position-1); err != nil {
+		if err := c.checkSealsUpTo(i, e.Position-1); err != nil {
 			return err
 		}
 		if len(c.seals) == 0 || e.Position < c.seals[0].From {
 			return c.fileChangedError(i, "event %d was not sealed", e.Position)
 		}
-		c.erased = c.erased || eventdata.IsErased(e)
+		c.rangeHasErasure = c.rangeHasErasure || eventdata.IsErased(e)
 		return cmp.Or(c.addRow(i, e), ctx.Err())
 	})
 	if err != nil {
 		return err
 	}
-	return c.compare(i, f.To)
+	return c.checkSealsUpTo(i, f.To)
 }
 
 func (c *unsaltedCheck) addRow(i int, e *wire.Event) error {
@@ -96,16 +96,16 @@ func (c *unsaltedCheck) addRow(i int, e *wire.Event) error {
 	return nil
 }
 
-// compare verifies the digests of the sealed ranges that end at or before a position. Some erasures did not keep the
+// checkSealsUpTo verifies the digests of the sealed ranges that end at or before a position. Some erasures did not keep the
 // digests of the erased content. A range that they affect is accepted if the log has recorded the file's checksum.
-func (c *unsaltedCheck) compare(i int, to eventstore.Position) error {
+func (c *unsaltedCheck) checkSealsUpTo(i int, to eventstore.Position) error {
 	f := &c.manifest.Files[i]
-	for ; len(c.seals) > 0 && c.seals[0].To <= to; c.seals, c.rows, c.erased = c.seals[1:], nil, false {
+	for ; len(c.seals) > 0 && c.seals[0].To <= to; c.seals, c.rows, c.rangeHasErasure = c.seals[1:], nil, false {
 		seal := c.seals[0]
-		_, noted := c.archived[f.SHA256]
+		_, noted := c.rangesByChecksum[f.SHA256]
 		switch {
-		case c.erased && noted, c.chain.Matches(seal, c.rows, f.SealEnds, c.guessedChannels):
-		case c.erased && i >= len(c.manifest.Files)-1 || c.erased && f.Erased > c.Result.To:
+		case c.rangeHasErasure && noted, c.chain.Matches(seal, c.rows, f.SealEnds, c.guessedChannels):
+		case c.rangeHasErasure && i >= len(c.manifest.Files)-1 || c.rangeHasErasure && f.Erased > c.Result.To:
 			c.markUnproven(f)
 		default:
 			return c.fileChangedError(i, "positions %d to %d do not match their seal", seal.From, seal.To)
@@ -129,35 +129,35 @@ func (v *Verifier) CheckBegin(context.Context) error {
 		"it was changed, or leat archive has to run again", v.Result.From)
 }
 
-// checkKept verifies the events that retention preserved when it dropped the start of the log, against the digests that
+// checkRetainedEvents verifies the events that retention preserved when it dropped the start of the log, against the digests that
 // the log.dropped event lists for them. The Merkle tree alone cannot tell which events should have been preserved.
-func (c *unsaltedCheck) checkKept(ctx context.Context) error {
+func (c *unsaltedCheck) checkRetainedEvents(ctx context.Context) error {
 	if !c.manifest.Files[0].Kept() {
 		return nil
 	}
-	k := keptCheck{unsaltedCheck: c, blocks: c.drops[c.manifest.Files[0].Seal].Kept, leaves: map[eventstore.Position]eventstore.Digest{}}
+	k := retainedEventsCheck{unsaltedCheck: c, blocks: c.drops[c.manifest.Files[0].Seal].Kept, leaves: map[eventstore.Position]eventstore.Digest{}}
 	for i := 0; i < len(c.manifest.Files) && c.manifest.Files[i].Kept(); i++ {
-		if err := k.file(ctx, i); err != nil {
+		if err := k.checkFile(ctx, i); err != nil {
 			return err
 		}
 	}
-	return k.compare(c.Result.From)
+	return k.checkBlocksUpTo(c.Result.From)
 }
 
-type keptCheck struct {
+type retainedEventsCheck struct {
 	*unsaltedCheck
 	blocks []eventstore.Block // digests of ranges of retained events, from log.dropped, still to check
 	leaves map[eventstore.Position]eventstore.Digest
 }
 
-func (k *keptCheck) file(ctx context.Context, i int) error {
+func (k *retainedEventsCheck) checkFile(ctx context.Context, i int) error {
 	f := &k.manifest.Files[i]
 	_, open, err := f.OpenTree(k.dir)
 	if err != nil {
 		return err
 	}
 	return f.Each(k.dir, func(e *wire.Event, _ []byte) error {
-		if err := k.compare(e.Position - 1); err != nil {
+		if err := k.checkBlocksUpTo(e.Position - 1); err != nil {
 			return err
 		}
 		if len(k.blocks) == 0 {
@@ -167,23 +167,23 @@ func (k *keptCheck) file(ctx context.Context, i int) error {
 			leaf, _ := s.Hash(e) // cannot fail: this event has already been verified
 			k.leaves[e.Position] = eventstore.Digest(leaf)
 		} else {
-			k.erased = k.erased || eventdata.IsErased(e)
+			k.rangeHasErasure = k.rangeHasErasure || eventdata.IsErased(e)
 		}
 		return cmp.Or(k.addRow(i, e), ctx.Err())
 	})
 }
 
-// compare checks the digests of the event blocks that end at or before a position. If an erasure left no digest to
+// checkBlocksUpTo checks the digests of the event blocks that end at or before a position. If an erasure left no digest to
 // check, the file checksum in the log has to suffice.
-func (k *keptCheck) compare(to eventstore.Position) error {
-	for ; len(k.blocks) > 0 && k.blocks[0].To <= to; k.blocks, k.rows, k.erased = k.blocks[1:], nil, false {
+func (k *retainedEventsCheck) checkBlocksUpTo(to eventstore.Position) error {
+	for ; len(k.blocks) > 0 && k.blocks[0].To <= to; k.blocks, k.rows, k.rangeHasErasure = k.blocks[1:], nil, false {
 		block, i := k.blocks[0], k.fileOf(k.blocks[0].To)
 		f := &k.manifest.Files[i]
-		switch _, noted := k.archived[f.SHA256]; {
+		switch _, noted := k.rangesByChecksum[f.SHA256]; {
 		case int64(len(k.rows)) != block.Events:
 			return k.fileChangedError(i, "it has %d events up to position %d, but retention has kept %d", len(k.rows), block.To, block.Events)
-		case k.erased && noted, k.chain.MatchesKept(block, k.rows, k.leaves):
-		case k.erased && f.Erased > 0 && !k.rewrittenEnds[f.To]:
+		case k.rangeHasErasure && noted, k.chain.MatchesKept(block, k.rows, k.leaves):
+		case k.rangeHasErasure && f.Erased > 0 && !k.rewrittenFileEnds[f.To]:
 			k.markUnproven(f)
 		default:
 			return k.fileChangedError(i, "the events up to position %d are not those that retention has kept", block.To)

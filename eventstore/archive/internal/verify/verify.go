@@ -69,11 +69,11 @@ type Verifier struct {
 	lastSegment       tree.Stored         // the last Merkle tree segment read so far
 	treeFrom          eventstore.Position // where the Merkle tree starts; older releases sealed the events before it
 	firstUnsignedFile int                 // index of the first file with events after the last trusted checkpoint
-	signed            bool                // the last Merkle segment has a checkpoint signed by a trusted key
+	lastSegmentSigned bool                // the last Merkle segment has a checkpoint signed by a trusted key
 	reachedCheckpoint bool                // the Merkle tree has reached the size of VerifyConfig.Checkpoint
 
-	unsaltedFiles map[int]bool         // files with events that the Merkle tree does not cover
-	claims        map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
+	unsaltedFiles       map[int]bool         // files with events that the Merkle tree does not cover
+	rewriteClaimsByFile map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
 	records
 }
 
@@ -106,7 +106,7 @@ func New(config Config, dir storage.Store, m *layout.Manifest, damage *layout.Da
 	v := &Verifier{
 		Config: config, dir: dir, manifest: *m, Result: Verified{Files: len(m.Files), From: m.CompleteFrom(), To: m.Last()},
 		damage: damage, progress: progress, Doubt: m.Files[0].From, treeFrom: math.MaxInt64,
-		unsaltedFiles: map[int]bool{}, claims: map[int][]tree.Claim{}, records: newRecords(),
+		unsaltedFiles: map[int]bool{}, rewriteClaimsByFile: map[int][]tree.Claim{}, records: newRecords(),
 	}
 	if config.Checkpoint != nil {
 		v.Result.ErasuresSince = new(0)
@@ -117,14 +117,14 @@ func New(config Config, dir storage.Store, m *layout.Manifest, damage *layout.Da
 // Run verifies the files, but not their indexes.
 func (v *Verifier) Run(ctx context.Context) error {
 	for i := range v.manifest.Files {
-		if err := v.file(ctx, i); err != nil {
+		if err := v.checkFile(ctx, i); err != nil {
 			return err
 		}
 		v.progress(v.Result.Events)
 	}
-	checks := []func(context.Context) error{v.CheckBegin, v.checkEnd, v.checkReceipts, v.checkClaims, v.checkChain}
+	checks := []func(context.Context) error{v.CheckBegin, v.checkEnd, v.checkReceipts, v.checkRewrittenFields, v.checkChain}
 	if v.damage.Err() != nil { // the others need the seals and the log.dropped events of all files
-		checks = []func(context.Context) error{v.checkEnd, v.checkReceipts, v.checkClaims}
+		checks = []func(context.Context) error{v.checkEnd, v.checkReceipts, v.checkRewrittenFields}
 	}
 	for _, check := range checks {
 		if err := check(ctx); err != nil {
@@ -158,7 +158,7 @@ func (v *Verifier) suspectFiles(i int) string {
 	return v.manifest.Files[i].Name
 }
 
-func (v *Verifier) file(ctx context.Context, i int) error {
+func (v *Verifier) checkFile(ctx context.Context, i int) error {
 	f := &v.manifest.Files[i]
 	t, open, err := f.OpenTree(v.dir)
 	if !v.damage.Has(f) {
@@ -179,13 +179,13 @@ func (v *Verifier) file(ctx context.Context, i int) error {
 			return v.fileChangedError(i, "event %d is out of order", e.Position)
 		}
 		last = e.Position
-		if err := v.event(i, open.At(e.Position), e, line); err != nil {
+		if err := v.checkEvent(i, open.At(e.Position), e, line); err != nil {
 			return v.fileChangedError(i, "event %d: %w", e.Position, err)
 		}
 		return ctx.Err()
 	})
 	for n := 0; err == nil && n < len(open); n++ {
-		err = v.segment(i, open[n])
+		err = v.checkSegment(i, open[n])
 	}
 	if i == len(v.manifest.Files)-1 {
 		for _, position := range slices.Sorted(maps.Keys(t.Seals)) {
@@ -196,8 +196,8 @@ func (v *Verifier) file(ctx context.Context, i int) error {
 	return err
 }
 
-// event adds an event to its Merkle tree segment s, which is nil if an earlier release sealed the event.
-func (v *Verifier) event(i int, s *tree.Segment, e *wire.Event, line []byte) error {
+// checkEvent adds an event to its Merkle tree segment s, which is nil if an earlier release sealed the event.
+func (v *Verifier) checkEvent(i int, s *tree.Segment, e *wire.Event, line []byte) error {
 	if err := checkLine(e, line); err != nil {
 		return err
 	}
@@ -215,8 +215,8 @@ func (v *Verifier) event(i int, s *tree.Segment, e *wire.Event, line []byte) err
 	return v.addEvent(e)
 }
 
-// segment checks a Merkle tree segment against its events, the tree before it, and the signed checkpoints.
-func (v *Verifier) segment(i int, s *tree.Segment) error {
+// checkSegment checks a Merkle tree segment against its events, the tree before it, and the signed checkpoints.
+func (v *Verifier) checkSegment(i int, s *tree.Segment) error {
 	if s.Events() < s.Size-s.First && s.To >= v.Result.From {
 		return v.fileChangedError(i, "events of the positions %d to %d are gone", s.From, s.To)
 	}
@@ -240,12 +240,12 @@ func (v *Verifier) segment(i int, s *tree.Segment) error {
 		first := v.manifest.Files[0].Name
 		return fmt.Errorf("the archive differs from the given checkpoint, in a file from %s to %s: it was changed, or belongs to another log", first, v.manifest.Files[i].Name)
 	}
-	v.lastSegment, v.claims[i] = tree.Stored{To: s.To, Size: s.Size, Root: s.Root}, append(v.claims[i], claims...)
-	return v.checkpoint(i, s)
+	v.lastSegment, v.rewriteClaimsByFile[i] = tree.Stored{To: s.To, Size: s.Size, Root: s.Root}, append(v.rewriteClaimsByFile[i], claims...)
+	return v.verifyCheckpoint(i, s)
 }
 
-func (v *Verifier) checkpoint(i int, s *tree.Segment) error {
-	v.signed, v.Result.Checkpoint = false, nil
+func (v *Verifier) verifyCheckpoint(i int, s *tree.Segment) error {
+	v.lastSegmentSigned, v.Result.Checkpoint = false, nil
 	if s.Checkpoint == "" {
 		return nil
 	}
@@ -261,7 +261,7 @@ func (v *Verifier) checkpoint(i int, s *tree.Segment) error {
 	case c.Size != s.Size || c.Root != s.Root:
 		return fmt.Errorf("%s was changed: the events up to position %d differ from their checkpoint", v.suspectFiles(i), s.To)
 	}
-	if v.signed, v.Result.Checkpoint, v.firstUnsignedFile = true, &c, i; s.To == v.manifest.Files[i].To {
+	if v.lastSegmentSigned, v.Result.Checkpoint, v.firstUnsignedFile = true, &c, i; s.To == v.manifest.Files[i].To {
 		v.firstUnsignedFile++
 	}
 	return nil
@@ -271,7 +271,7 @@ func (v *Verifier) checkEnd(context.Context) error {
 	end := len(v.manifest.Files) - 1
 	switch {
 	case v.damagedTo == v.Result.To:
-	case v.Keys != nil && (!v.signed || v.lastSegment.To != v.Result.To):
+	case v.Keys != nil && (!v.lastSegmentSigned || v.lastSegment.To != v.Result.To):
 		return fmt.Errorf("no checkpoint that is signed with this key covers %s", v.suspectFiles(end))
 	case v.Checkpoint != nil && !v.reachedCheckpoint:
 		return fmt.Errorf("the archive ends with %s after %d events, but the given checkpoint has %d: files were removed, or it is newer than the archive",
@@ -298,11 +298,11 @@ func checkLine(e *wire.Event, line []byte) error {
 	if own := e.AppendLine(nil); bytes.Equal(own[:len(own)-1], line) {
 		return nil
 	}
-	return checkMembers(line)
+	return checkJSONMembers(line)
 }
 
-// checkMembers refuses unknown and repeated members. Only a payload may repeat names within itself.
-func checkMembers(line []byte) error {
+// checkJSONMembers refuses unknown and repeated members. Only a payload may repeat names within itself.
+func checkJSONMembers(line []byte) error {
 	if err := json.Unmarshal(line, new(wire.Event), codec.AnyPayload, json.RejectUnknownMembers(true)); err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Sto
 			continue
 		}
 		f.Size = sizes[name]
-		switch redundant, err := redundant(ctx, m, from, dir, &f); {
+		switch redundant, err := isRedundantFile(ctx, m, from, dir, &f); {
 		case err != nil:
 			return found, err
 		case redundant:
@@ -68,8 +68,8 @@ func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Sto
 	return found, err
 }
 
-// redundant reports whether intact files of the manifest, or the log, have all events of an unlisted file.
-func redundant(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, f *layout.File) (bool, error) {
+// isRedundantFile reports whether intact files of the manifest, or the log, have all events of an unlisted file.
+func isRedundantFile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, f *layout.File) (bool, error) {
 	listed := f.To <= m.Last() && f.From >= m.CompleteFrom() ||
 		slices.ContainsFunc(m.Files, func(other layout.File) bool { return other.From == f.From && other.To == f.To })
 	for i := 0; listed && i < len(m.Files); i++ {
@@ -161,7 +161,7 @@ func Repair(ctx context.Context, m *layout.Manifest, from Source, dir storage.St
 	if lost = new(layout.DamageList); len(suspects) == 0 {
 		return lost, nil
 	}
-	if err := repairParts(ctx, m, dir, suspects); err != nil {
+	if err := repairManifestParts(ctx, m, dir, suspects); err != nil {
 		return nil, err
 	}
 	log, err := ReadExtent(ctx, from)
@@ -184,7 +184,7 @@ func Repair(ctx context.Context, m *layout.Manifest, from Source, dir storage.St
 			if err := verifyLog(ctx, m, from, i); err != nil {
 				return nil, fmt.Errorf("%w, and cannot be written again: %w", damage, err)
 			}
-			if err := copyAgain(ctx, m, from, dir, i); err != nil {
+			if err := recopyFileFromLog(ctx, m, from, dir, i); err != nil {
 				return nil, err
 			}
 		}
@@ -192,8 +192,8 @@ func Repair(ctx context.Context, m *layout.Manifest, from Source, dir storage.St
 	return lost, nil
 }
 
-// repairParts checks the manifest's part files that are named in suspects, and rewrites the damaged ones.
-func repairParts(ctx context.Context, m *layout.Manifest, dir storage.Store, suspects []string) error {
+// repairManifestParts checks the manifest's part files that are named in suspects, and rewrites the damaged ones.
+func repairManifestParts(ctx context.Context, m *layout.Manifest, dir storage.Store, suspects []string) error {
 	for i, p := range m.Parts {
 		if !slices.Contains(suspects, p.Name) {
 			continue
@@ -229,8 +229,8 @@ func verifyLog(ctx context.Context, m *layout.Manifest, from Source, i int) erro
 	return err
 }
 
-// copyAgain replaces a file with a new copy of its events in the log.
-func copyAgain(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int) error {
+// recopyFileFromLog replaces a file with a new copy of its events in the log.
+func recopyFileFromLog(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int) error {
 	f := m.Files[i]
 	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.Writer, "" // the new copy needs a different file name
 	if err := copyFromLog(ctx, &f, from, dir, f.Events, i == 0); err != nil {

@@ -117,7 +117,7 @@ func copyFromLog(ctx context.Context, f *layout.File, from Source, dir storage.S
 	f.Name = f.WantedName()
 	var t layout.TreeFile
 	if !f.Kept() {
-		if err := readEnds(ctx, f, from, &t); err != nil {
+		if err := readTxBoundsAndSeals(ctx, f, from, &t); err != nil {
 			return err
 		}
 	}
@@ -137,9 +137,9 @@ func copyFromLog(ctx context.Context, f *layout.File, from Source, dir storage.S
 	return f.SaveTree(dir, &t)
 }
 
-// readEnds fetches two things from the log that a restore needs: the file's transaction boundaries, and its sealed
+// readTxBoundsAndSeals fetches two things from the log that a restore needs: the file's transaction boundaries, and its sealed
 // ranges whose log.sealed events lie beyond the file.
-func readEnds(ctx context.Context, f *layout.File, from Source, t *layout.TreeFile) error {
+func readTxBoundsAndSeals(ctx context.Context, f *layout.File, from Source, t *layout.TreeFile) error {
 	spans, err := from.Transactions(ctx, f.From, f.To)
 	if err != nil {
 		return err
@@ -225,7 +225,7 @@ func AddTrees(ctx context.Context, m *layout.Manifest, from Source, dir storage.
 		} else if len(segments) == 0 {
 			continue
 		}
-		if err := copyAgain(ctx, m, from, dir, i); err != nil {
+		if err := recopyFileFromLog(ctx, m, from, dir, i); err != nil {
 			return err
 		}
 	}
