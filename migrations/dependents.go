@@ -15,34 +15,34 @@ import (
 
 var createFunctionPattern = regexp.MustCompile(`(?m)^\s*create function (leat(?:_core)?\.\w+)`)
 
-// pinnedFunction is a function that another object depends on.
-type pinnedFunction struct {
+// referencedFunction is a function that another object depends on.
+type referencedFunction struct {
 	OID    uint32
 	Name   string // schema-qualified name
 	Rename string // SQL that renames the function, to free its name for the new definition
 }
 
-const pinnedSQL = `-- migrations.pinned
+const referencedFunctionsSQL = `-- migrations.pinned
 select p.oid,
        format('%s.%s', p.pronamespace::regnamespace, p.proname),
        format('alter function %s rename to %I', p.oid::regprocedure, p.proname || '_' || p.oid)
 from pg_proc p
 where format('%s.%s', p.pronamespace::regnamespace, p.proname) = any ($1) and p.oid::regprocedure::text <> all ($2)`
 
-// renamePinnedFunctions renames the functions that cannot be dropped because other objects depend on them, so that the SQL files can
+// renameReferencedFunctions renames the functions that cannot be dropped because other objects depend on them, so that the SQL files can
 // create new ones under the same names.
-func renamePinnedFunctions(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]pinnedFunction, error) {
+func renameReferencedFunctions(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]referencedFunction, error) {
 	var names []string
 	for _, f := range files {
 		for _, match := range createFunctionPattern.FindAllStringSubmatch(f.text, -1) {
 			names = append(names, match[1])
 		}
 	}
-	rows, err := tx.Query(ctx, pinnedSQL, names, except)
+	rows, err := tx.Query(ctx, referencedFunctionsSQL, names, except)
 	if err != nil {
 		return nil, err
 	}
-	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[pinnedFunction])
+	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[referencedFunction])
 	if err != nil {
 		return nil, err
 	}
@@ -54,8 +54,8 @@ func renamePinnedFunctions(ctx context.Context, tx pgx.Tx, files []sqlFile, exce
 	return all, nil
 }
 
-// reattachSQL returns the statements that give a renamed function its new body.
-const reattachSQL = `-- migrations.reattach
+// reattachDependentsSQL returns the statements that give a renamed function its new body.
+const reattachDependentsSQL = `-- migrations.reattach
 select case when n.oid is not null then
     format('drop function %s; alter function %s rename to %I; %s; comment on function %1$s is %5$L',
         n.oid::regprocedure, o.oid::regprocedure, n.proname, pg_get_functiondef(n.oid), obj_description(n.oid, 'pg_proc'))
@@ -76,10 +76,10 @@ left join pg_proc n on format('%s.%s', n.pronamespace::regnamespace, n.proname) 
     and n.pronargdefaults >= o.pronargdefaults
 where o.oid = $1`
 
-func reattach(ctx context.Context, tx pgx.Tx, all []pinnedFunction) error {
+func reattachDependents(ctx context.Context, tx pgx.Tx, all []referencedFunction) error {
 	for _, p := range all {
 		var script string
-		err := tx.QueryRow(ctx, reattachSQL, p.OID, p.Name).Scan(&script)
+		err := tx.QueryRow(ctx, reattachDependentsSQL, p.OID, p.Name).Scan(&script)
 		if err == nil {
 			_, err = tx.Exec(ctx, script)
 		}

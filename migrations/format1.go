@@ -15,10 +15,10 @@ var (
 	format1AfterSQL string
 )
 
-// format1Kinds returns the statements that add the event kinds of schema format 2 to a format 1 database. It omits
+// addFormat2KindStatements returns the statements that add the event kinds of schema format 2 to a format 1 database. It omits
 // republish.*, which the conversion creates by renaming replay.*.
-func format1Kinds() (statements []string) {
-	for _, member := range format2.members() {
+func addFormat2KindStatements() (statements []string) {
+	for _, member := range format2.columnsAndEnumLabels() {
 		if kind, ok := strings.CutPrefix(member, "event_kind "); ok && !strings.HasPrefix(kind, "republish.") {
 			statements = append(statements, fmt.Sprintf("alter type leat.event_kind add value if not exists '%s';", kind))
 		}
@@ -34,7 +34,7 @@ var (
 	emptyLogPattern = regexp.MustCompile(`^select nextval|^insert into leat\.views_alive|leat\.events_1\b`)
 )
 
-const ifAbsentSQL = `do $outer$
+const createIfAbsentSQL = `do $outer$
 begin
     execute $inner$%s$inner$;
 exception when duplicate_table or duplicate_object then
@@ -53,14 +53,14 @@ func (u *upgrade) convertFormat1(ctx context.Context) error {
 		var script strings.Builder
 		for _, statement := range statementPattern.FindAllString(m.text, -1) {
 			if !emptyLogPattern.MatchString(statement) {
-				fmt.Fprintf(&script, ifAbsentSQL, strings.Replace(statement, "create function", "create or replace function", 1))
+				fmt.Fprintf(&script, createIfAbsentSQL, strings.Replace(statement, "create function", "create or replace function", 1))
 			}
 		}
 		if err := u.exec(ctx, "create the missing tables and indexes of "+m.name, script.String()); err != nil {
 			return err
 		}
 	}
-	if _, err := recognize(ctx, u.tx, format2.version); err != nil {
+	if _, err := detectLegacySchema(ctx, u.tx, format2.version); err != nil {
 		return fmt.Errorf("an object of the application in schema leat has a name that Leat now needs: %w", err)
 	}
 	return u.exec(ctx, "convert the data of format 1", format1AfterSQL)

@@ -55,7 +55,7 @@ from present
 join pg_catalog.pg_proc p using (oid)
 order by 1`
 
-// secureSQL runs after the SQL function files are installed. It revokes EXECUTE on the functions from PUBLIC.
+// hardenFunctionsSQL runs after the SQL function files are installed. It revokes EXECUTE on the functions from PUBLIC.
 //
 // It also gives the functions the planner settings with which their plans are tested. With PostgreSQL's defaults, the
 // same statements read several times as many pages, or spend 50 ms on JIT compilation to run for 1 ms, because a
@@ -67,7 +67,7 @@ order by 1`
 //
 // Functions without a SET clause are left alone: other functions call them, and PostgreSQL may inline them. So are
 // functions that set only this search path, because each further setting costs time on every call.
-const secureSQL = `-- migrations.secure
+const hardenFunctionsSQL = `-- migrations.secure
 revoke execute on all routines in schema leat, leat_core from public;
 do $$
 declare
@@ -95,7 +95,7 @@ type function struct {
 	Applications bool // the function belongs to the application, not to Leat
 }
 
-const recordSQL = `-- migrations.record
+const recordFunctionsSQL = `-- migrations.record
 insert into leat.sql_functions (digest, signatures)
 values ($1, array(
     select p.oid::regprocedure::text from pg_catalog.pg_proc p where p.pronamespace = 'leat'::regnamespace
@@ -107,7 +107,7 @@ set digest = excluded.digest,
     at = clock_timestamp()`
 
 // replaceFunctions replaces the functions, and records their digest.
-func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
+func replaceFunctions(ctx context.Context, tx pgx.Tx, want targetSchema) error {
 	// Skip body checks, because a function may call one from a later file. The empty search path makes a file fail
 	// unless it schema-qualifies its names.
 	if _, err := tx.Exec(ctx, `set local check_function_bodies = off; set local search_path = ''`); err != nil {
@@ -126,7 +126,7 @@ func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 			applications = append(applications, f.Signature)
 		}
 	}
-	aside, err := renamePinnedFunctions(ctx, tx, want.functions, applications)
+	aside, err := renameReferencedFunctions(ctx, tx, want.functions, applications)
 	if err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 			return fmt.Errorf("%s: %w", errorLocation(f, err), err)
 		}
 	}
-	if err := reattach(ctx, tx, aside); err != nil {
+	if err := reattachDependents(ctx, tx, aside); err != nil {
 		return err
 	}
 	if err := restoreGrants(ctx, tx, before); err != nil {
@@ -144,7 +144,7 @@ func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 	if err := grantRights(ctx, tx); err != nil {
 		return err
 	}
-	_, err = tx.Exec(ctx, recordSQL, want.digest, applications)
+	_, err = tx.Exec(ctx, recordFunctionsSQL, want.functionsDigest, applications)
 	return err
 }
 

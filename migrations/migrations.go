@@ -84,27 +84,27 @@ func Inspect(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Resul
 	if err != nil {
 		return res, err
 	}
-	return withRights(ctx, pool, res)
+	return withRoleState(ctx, pool, res)
 }
 
-// withRights adds the state of the roles to a result of inspect.
-func withRights(ctx context.Context, pool *pgxpool.Pool, res Result) (Result, error) {
+// withRoleState adds the state of the roles to a result of inspect.
+func withRoleState(ctx context.Context, pool *pgxpool.Pool, res Result) (Result, error) {
 	if res.From != res.To {
 		return res, nil // privileges cannot be checked until the schema is migrated
 	}
 	rights, err := readRights(ctx, pool)
-	res.Missing, res.Rights = rights.missing, rights.needsRepair
+	res.Missing, res.Rights = rights.missingRoles, rights.needsRepair
 	return res, err
 }
 
-func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs.FS) (want target, have databaseState, res Result, err error) {
+func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs.FS) (want targetSchema, have databaseState, res Result, err error) {
 	if want, err = readTarget(numbered, functions); err != nil {
 		return want, have, res, err
 	}
 	if err := checkServer(ctx, pool); err != nil {
 		return want, have, res, err
 	}
-	if have, err = identify(ctx, pool, &want); err != nil {
+	if have, err = readUpgradableState(ctx, pool, &want); err != nil {
 		return want, have, res, err
 	}
 	res = Result{From: have.version, To: want.version, Functions: have.state != want.state}

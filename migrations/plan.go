@@ -37,7 +37,7 @@ func readPlan(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions
 	if err != nil {
 		return plan, err
 	}
-	if plan.Result, err = withRights(ctx, pool, result); err != nil {
+	if plan.Result, err = withRoleState(ctx, pool, result); err != nil {
 		return plan, err
 	}
 	pending := want.migrationsAfter(have.version)
@@ -46,20 +46,20 @@ func readPlan(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions
 			return plan, fmt.Errorf("list the tables: %w", err)
 		}
 	}
-	if have.format == format1 {
-		step, err := describe(ctx, pool, sqlFile{"conversion of format 1", format1BeforeSQL + format1AfterSQL + rereadLogSQL})
+	if have.legacySchema == format1 {
+		step, err := planStepFor(ctx, pool, sqlFile{"conversion of format 1", format1BeforeSQL + format1AfterSQL + rereadLogSQL})
 		if err != nil {
 			return plan, err
 		}
 		plan.Steps = append(plan.Steps, step)
 	}
 	for _, m := range pending {
-		step, err := describe(ctx, pool, m.sqlFile)
+		step, err := planStepFor(ctx, pool, m.sqlFile)
 		if err != nil {
 			return plan, err
 		}
-		if have.inUse() && want.defines(m.hook()) {
-			step.Changes = append(step.Changes, "call "+m.hook())
+		if have.inUse() && want.definesFunction(m.afterMigrationCall()) {
+			step.Changes = append(step.Changes, "call "+m.afterMigrationCall())
 		}
 		plan.Steps = append(plan.Steps, step)
 	}
@@ -70,8 +70,8 @@ func readPlan(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions
 // log outside its scripts, to index it and to rebuild the queues.
 const rereadLogSQL = `select from leat.events`
 
-// defines reports whether a function file creates a function without parameters.
-func (t *target) defines(call string) bool {
+// definesFunction reports whether a function file creates a function without parameters.
+func (t *targetSchema) definesFunction(call string) bool {
 	return slices.ContainsFunc(t.functions, func(f sqlFile) bool { return strings.Contains(f.text, "create function "+call) })
 }
 
@@ -80,11 +80,11 @@ select t.name, (pg_table_size(c.oid) + coalesce((select sum(pg_table_size(i.inhr
 from unnest($1::text[]) t (name)
 join pg_catalog.pg_class c on c.oid = to_regclass(t.name) and c.relkind in ('r', 'p')`
 
-func describe(ctx context.Context, pool *pgxpool.Pool, script sqlFile) (Step, error) {
+func planStepFor(ctx context.Context, pool *pgxpool.Pool, script sqlFile) (Step, error) {
 	step := Step{Name: script.name, Reads: map[string]int64{}}
 	var tables []string
 	for _, statement := range splitStatements(script.text) {
-		if subject := subjectOf(statement); subject != "" && !slices.Contains(step.Changes, subject) {
+		if subject := statementSummary(statement); subject != "" && !slices.Contains(step.Changes, subject) {
 			step.Changes = append(step.Changes, subject)
 		}
 		tables = append(tables, tablesReadBy(statement)...)

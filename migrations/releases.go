@@ -21,8 +21,8 @@ func (e *UnknownSchemaError) Error() string {
 		"keep using the build that created it, or start with an empty database", e.Version, e.Reason)
 }
 
-// format describes the schema of an early release that did not record checksums of its migrations.
-type format struct {
+// legacySchema describes the schema of an early release that did not record checksums of its migrations.
+type legacySchema struct {
 	version int64
 	// fingerprint has a line "name: member, member" for each relation and enum.
 	fingerprint string
@@ -32,20 +32,20 @@ type format struct {
 
 var (
 	//go:embed releases/format1.txt
-	fingerprint1 string
+	format1Fingerprint string
 	//go:embed releases/format2.txt
-	fingerprint2 string
+	format2Fingerprint string
 	//go:embed releases/format1_functions.txt
-	functions1 string
+	format1Functions string
 	//go:embed releases/format2_functions.txt
-	functions2 string
+	format2Functions string
 
-	format1 = &format{version: 26, fingerprint: fingerprint1, functions: functions1}
-	format2 = &format{version: 7, fingerprint: fingerprint2, functions: functions2}
+	format1 = &legacySchema{version: 26, fingerprint: format1Fingerprint, functions: format1Functions}
+	format2 = &legacySchema{version: 7, fingerprint: format2Fingerprint, functions: format2Functions}
 )
 
-// members returns "relation column type" for each column, and "enum label" for each label.
-func (f *format) members() (members []string) {
+// columnsAndEnumLabels returns "relation column type" for each column, and "enum label" for each label.
+func (f *legacySchema) columnsAndEnumLabels() (members []string) {
 	for line := range strings.Lines(f.fingerprint) {
 		name, list, _ := strings.Cut(strings.TrimSpace(line), ": ")
 		for member := range strings.SplitSeq(list, ", ") {
@@ -73,15 +73,15 @@ select array(
     where t.typnamespace = 'leat'::regnamespace
     order by 1)`
 
-// recognize returns the format of a database that has recorded no checksums.
-func recognize(ctx context.Context, db querier, version int64) (*format, error) {
-	formats := []*format{format1, format2}
-	i := slices.IndexFunc(formats, func(f *format) bool { return f.version == version })
+// detectLegacySchema returns the format of a database that has recorded no checksums.
+func detectLegacySchema(ctx context.Context, db querier, version int64) (*legacySchema, error) {
+	formats := []*legacySchema{format1, format2}
+	i := slices.IndexFunc(formats, func(f *legacySchema) bool { return f.version == version })
 	if i < 0 {
 		return nil, &UnknownSchemaError{version, "no release has these migrations"}
 	}
 	var missing []string
-	if err := db.QueryRow(ctx, missingMembersSQL, formats[i].members()).Scan(&missing); err != nil {
+	if err := db.QueryRow(ctx, missingMembersSQL, formats[i].columnsAndEnumLabels()).Scan(&missing); err != nil {
 		return nil, fmt.Errorf("compare the schema with the releases: %w", err)
 	}
 	if len(missing) > 0 {
@@ -91,8 +91,8 @@ func recognize(ctx context.Context, db querier, version int64) (*format, error) 
 	return formats[i], nil
 }
 
-// compare refuses a database whose applied migrations are not the first ones of this binary.
-func (t *target) compare(version int64, checksums map[int64]string) error {
+// checkAppliedMigrations refuses a database whose applied migrations are not the first ones of this binary.
+func (t *targetSchema) checkAppliedMigrations(version int64, checksums map[int64]string) error {
 	if version > t.version {
 		return &NewerError{Database: version, Binary: t.version}
 	}

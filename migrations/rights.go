@@ -16,7 +16,7 @@ var Roles = []string{"leat_publisher", "leat_consumer", "leat_operator", "leat_a
 var rightsSQL string
 
 func grantRights(ctx context.Context, tx pgx.Tx) error {
-	prefix, err := claimRoles(ctx, tx)
+	prefix, err := chooseAndCreateRoles(ctx, tx)
 	if err != nil {
 		return err
 	}
@@ -37,10 +37,10 @@ func moveRights(ctx context.Context, tx pgx.Tx, from, to string) error {
 	return nil
 }
 
-// rights describes the roles of Leat on this server.
-type rights struct {
-	missing     []string // roles that do not exist
-	needsRepair bool     // a role or privilege is missing, and this session can fix that
+// rightsState describes the roles of Leat on this server.
+type rightsState struct {
+	missingRoles []string // roles that do not exist
+	needsRepair  bool     // a role or privilege is missing, and this session can fix that
 }
 
 // rightsStateSQL checks whether Leat's roles exist and have their privileges. These are lost in a restore with --no-acl
@@ -53,12 +53,12 @@ from (select r, to_regrole(r)::oid from unnest($1::text[]) r) r (name, id)
 join pg_catalog.pg_roles u on u.rolname = current_user
 join pg_catalog.pg_namespace n on n.nspname = 'leat'`
 
-func readRights(ctx context.Context, db querier) (r rights, err error) {
+func readRights(ctx context.Context, db querier) (r rightsState, err error) {
 	prefix, _, err := rolePrefix(ctx, db)
 	if err != nil {
 		return r, err
 	}
-	if err := db.QueryRow(ctx, rightsStateSQL, roleNames(prefix)).Scan(&r.missing, &r.needsRepair); err != nil {
+	if err := db.QueryRow(ctx, rightsStateSQL, roleNames(prefix)).Scan(&r.missingRoles, &r.needsRepair); err != nil {
 		return r, fmt.Errorf("look at the roles of Leat: %w", err)
 	}
 	return r, nil
@@ -69,14 +69,14 @@ func readRights(ctx context.Context, db querier) (r rights, err error) {
 func repairRights(ctx context.Context, pool *pgxpool.Pool) (missing []string, err error) {
 	now, err := readRights(ctx, pool)
 	if err != nil || !now.needsRepair {
-		return now.missing, err
+		return now.missingRoles, err
 	}
 	tx, err := lockTx(ctx, pool)
 	if err != nil {
 		return nil, err
 	}
 	defer rollback(ctx, tx)
-	if _, err := tx.Exec(ctx, secureSQL); err != nil {
+	if _, err := tx.Exec(ctx, hardenFunctionsSQL); err != nil {
 		return nil, fmt.Errorf("take the rights of the public: %w", err)
 	}
 	if err := grantRights(ctx, tx); err != nil {
@@ -85,7 +85,7 @@ func repairRights(ctx context.Context, pool *pgxpool.Pool) (missing []string, er
 	if now, err = readRights(ctx, tx); err != nil {
 		return nil, err
 	}
-	return now.missing, tx.Commit(ctx)
+	return now.missingRoles, tx.Commit(ctx)
 }
 
 // otherOwnerSQL finds the owner of the schema, if this session does not have the owner's rights.

@@ -72,8 +72,8 @@ func rolePrefix(ctx context.Context, db querier) (prefix string, sharedWith []st
 	return prefix, sharedWith, nil
 }
 
-// claimRoles chooses the database's roles, and creates them if it may.
-func claimRoles(ctx context.Context, tx pgx.Tx) (string, error) {
+// chooseAndCreateRoles chooses the database's roles, and creates them if it may.
+func chooseAndCreateRoles(ctx context.Context, tx pgx.Tx) (string, error) {
 	// Creating a role waits if another database is creating it concurrently. The next iteration then sees that
 	// database's privileges.
 	for created := ""; ; {

@@ -37,7 +37,7 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("unsupported database: %s is %s, need %s", e.What, e.Have, e.Need)
 }
 
-const serverSQL = `-- migrations.server
+const serverInfoSQL = `-- migrations.server
 select current_setting('server_version_num')::int,
        current_setting('server_version'),
        current_setting('server_encoding')`
@@ -47,7 +47,7 @@ select current_setting('server_version_num')::int,
 func checkServer(ctx context.Context, pool *pgxpool.Pool) error {
 	var number int
 	var version, encoding string
-	if err := pool.QueryRow(ctx, serverSQL).Scan(&number, &version, &encoding); err != nil {
+	if err := pool.QueryRow(ctx, serverInfoSQL).Scan(&number, &version, &encoding); err != nil {
 		return fmt.Errorf("read server version: %w", err)
 	}
 	if number < MinServerVersion {
@@ -61,36 +61,36 @@ func checkServer(ctx context.Context, pool *pgxpool.Pool) error {
 
 // state is the schema version and function digest, which determine whether an upgrade is needed.
 type state struct {
-	version int64  // highest applied migration
-	digest  string // of the functions; "" if there are none yet
+	version         int64  // highest applied migration
+	functionsDigest string // of the functions; "" if there are none yet
 }
 
 // databaseState is the state of a database.
 type databaseState struct {
 	state
-	checksums map[int64]string // checksums of the applied migrations
-	format    *format          // set by identify for a release that recorded no checksums
+	checksums    map[int64]string // checksums of the applied migrations
+	legacySchema *legacySchema    // set by identify for a release that recorded no checksums
 }
 
 // inUse reports whether a broker may have written to the database, which it cannot without functions.
-func (f databaseState) inUse() bool { return f.digest != "" }
+func (f databaseState) inUse() bool { return f.functionsDigest != "" }
 
 // locksTables reports whether an upgrade has to keep other sessions out.
 func (f databaseState) locksTables(pending []migration) bool { return f.inUse() && len(pending) > 0 }
 
-// identify reads the state of a database, and refuses one that this binary cannot upgrade.
-func identify(ctx context.Context, db querier, want *target) (databaseState, error) {
+// readUpgradableState reads the state of a database, and refuses one that this binary cannot upgrade.
+func readUpgradableState(ctx context.Context, db querier, want *targetSchema) (databaseState, error) {
 	have, err := readState(ctx, db)
 	if err != nil {
 		return have, err
 	}
 	if have.version == 0 || len(have.checksums) > 0 {
-		return have, want.compare(have.version, have.checksums)
+		return have, want.checkAppliedMigrations(have.version, have.checksums)
 	}
-	if have.format, err = recognize(ctx, db, have.version); err != nil {
+	if have.legacySchema, err = detectLegacySchema(ctx, db, have.version); err != nil {
 		// Read the state again: another broker may have committed its upgrade since the first read.
 		if now, failed := readState(ctx, db); failed == nil && now.state != have.state {
-			return identify(ctx, db, want)
+			return readUpgradableState(ctx, db, want)
 		}
 	}
 	return have, err
@@ -120,21 +120,21 @@ func readState(ctx context.Context, db querier) (s databaseState, err error) {
 	if !bootstrapped {
 		return s, nil
 	}
-	if err := db.QueryRow(ctx, stateSQL).Scan(&s.version, &s.digest, &s.checksums); err != nil {
+	if err := db.QueryRow(ctx, stateSQL).Scan(&s.version, &s.functionsDigest, &s.checksums); err != nil {
 		return s, fmt.Errorf("read schema version: %w", err)
 	}
 	return s, nil
 }
 
-// target is the state that this binary needs, with the functions to reach it.
-type target struct {
+// targetSchema is the state that this binary needs, with the functions to reach it.
+type targetSchema struct {
 	state
 	migrations []migration // sorted by version
 	functions  []sqlFile
 }
 
 // migrationsUpTo returns the migrations that a database of this version has.
-func (t *target) migrationsUpTo(version int64) []migration {
+func (t *targetSchema) migrationsUpTo(version int64) []migration {
 	if i := slices.IndexFunc(t.migrations, func(m migration) bool { return m.version > version }); i >= 0 {
 		return t.migrations[:i]
 	}
@@ -142,7 +142,7 @@ func (t *target) migrationsUpTo(version int64) []migration {
 }
 
 // migrationsAfter returns the migrations that a database of this version lacks.
-func (t *target) migrationsAfter(version int64) []migration {
+func (t *targetSchema) migrationsAfter(version int64) []migration {
 	return t.migrations[len(t.migrationsUpTo(version)):]
 }
 
@@ -154,8 +154,10 @@ type migration struct {
 
 func (m migration) checksum() string { return fmt.Sprintf("%x", sha256.Sum256([]byte(m.text))) }
 
-// hook returns the call that finishes the migration, if a function file defines it.
-func (m migration) hook() string { return fmt.Sprintf("leat_core.after_migration_%d()", m.version) }
+// afterMigrationCall returns the call that finishes the migration, if a function file defines it.
+func (m migration) afterMigrationCall() string {
+	return fmt.Sprintf("leat_core.after_migration_%d()", m.version)
+}
 
 // sqlFile is one file of SQL.
 type sqlFile struct {
@@ -165,7 +167,7 @@ type sqlFile struct {
 
 // readTarget reads the migration and function files, and returns the database state that this binary needs. The digest of
 // the functions includes the schema version, so every migration recreates them, including any that it dropped.
-func readTarget(numbered fs.FS, folders []fs.FS) (t target, err error) {
+func readTarget(numbered fs.FS, folders []fs.FS) (t targetSchema, err error) {
 	paths, err := fs.Glob(numbered, "*.sql")
 	if err != nil {
 		return t, err
@@ -191,8 +193,8 @@ func readTarget(numbered fs.FS, folders []fs.FS) (t target, err error) {
 	if t.functions, err = readFunctions(folders); err != nil {
 		return t, err
 	}
-	t.functions = append(t.functions, sqlFile{name: "secure", text: secureSQL})
-	t.digest = digest(t.version, append(slices.Clip(t.functions), sqlFile{name: "rights.sql", text: rightsSQL}))
+	t.functions = append(t.functions, sqlFile{name: "secure", text: hardenFunctionsSQL})
+	t.functionsDigest = digest(t.version, append(slices.Clip(t.functions), sqlFile{name: "rights.sql", text: rightsSQL}))
 	return t, nil
 }
 

@@ -8,16 +8,16 @@ import (
 var (
 	// tokenPattern finds what begins a comment, a string or a function body, and what ends a statement.
 	tokenPattern = regexp.MustCompile(`--|/\*|'|\$[a-z_]*\$|;`)
-	// subjectPattern matches the beginning of a statement, up to the object that it is about.
-	subjectPattern = regexp.MustCompile(`^.*?\bleat(?:_core)?\.\w+`)
+	// statementSummaryPattern matches the beginning of a statement, up to the object that it is about.
+	statementSummaryPattern = regexp.MustCompile(`^.*?\bleat(?:_core)?\.\w+`)
 
 	definitionPattern = regexp.MustCompile(`^(comment|grant|revoke|drop|create (or replace )?(function|procedure|view|(constraint )?trigger|type))\b`)
 	// alterPattern captures the table and the actions.
 	alterPattern = regexp.MustCompile(`^alter table (?:if exists )?(?:only )?(leat\.\w+) (.*)`)
-	// scanPattern matches the actions that rewrite a table or check its rows. Other ones change only the catalog.
-	scanPattern = regexp.MustCompile(`\b(set (un)?logged|set not null|alter (column )?\w+ (set data )?type|validate constraint|check|unique|` +
+	// tableScanActionPattern matches the actions that rewrite a table or check its rows. Other ones change only the catalog.
+	tableScanActionPattern = regexp.MustCompile(`\b(set (un)?logged|set not null|alter (column )?\w+ (set data )?type|validate constraint|check|unique|` +
 		`primary key|references|generated|(big|small)?serial|default (nextval|clock_timestamp|gen_random_uuid|random))\b`)
-	rowsPattern = regexp.MustCompile(`\b(?:from|join|using|update|index (?:\w+ )*?on) (?:only )?(leat\.\w+)`)
+	tableReadPattern = regexp.MustCompile(`\b(?:from|join|using|update|index (?:\w+ )*?on) (?:only )?(leat\.\w+)`)
 )
 
 // splitStatements returns the statements of a script in lower case and on one line, without comments and the content
@@ -54,16 +54,16 @@ func splitStatements(script string) (statements []string) {
 	}
 }
 
-// subjectOf shortens a statement to its kind and object, such as "create index runs_key on leat.queue_runs". It returns
+// statementSummary shortens a statement to its kind and object, such as "create index runs_key on leat.queue_runs". It returns
 // "" for one that changes nothing of interest.
-func subjectOf(statement string) string {
+func statementSummary(statement string) string {
 	switch verb, _, _ := strings.Cut(statement, " "); verb {
 	case "comment", "select", "set":
 		return ""
 	case "do", "with":
 		return "run a script"
 	}
-	return subjectPattern.FindString(statement)
+	return statementSummaryPattern.FindString(statement)
 }
 
 // tablesReadBy returns the tables whose rows a statement may read or rewrite. It errs on the side of naming one.
@@ -72,12 +72,12 @@ func tablesReadBy(statement string) (tables []string) {
 		return nil
 	}
 	if alter := alterPattern.FindStringSubmatch(statement); alter != nil {
-		if scanPattern.MatchString(alter[2]) && !strings.HasSuffix(statement, " not valid") {
+		if tableScanActionPattern.MatchString(alter[2]) && !strings.HasSuffix(statement, " not valid") {
 			return alter[1:2]
 		}
 		return nil
 	}
-	for _, match := range rowsPattern.FindAllStringSubmatch(statement, -1) {
+	for _, match := range tableReadPattern.FindAllStringSubmatch(statement, -1) {
 		tables = append(tables, match[1])
 	}
 	return tables

@@ -21,7 +21,7 @@ type upgrade struct {
 	pool   *pgxpool.Pool
 	logger *slog.Logger
 	check  func(context.Context, pgx.Tx) error // the caller's check, as passed to UpgradeIf; may be nil
-	target target
+	target targetSchema
 	result *Result
 
 	// The current transaction, and the state that it found under the migration lock.
@@ -33,11 +33,11 @@ type upgrade struct {
 // it, because PostgreSQL cannot use them in the transaction that adds them. No release is
 // disturbed by unused values.
 func (u *upgrade) run(ctx context.Context) error {
-	for _, phase := range []func(context.Context) error{u.addEnumValues, u.change} {
+	for _, phase := range []func(context.Context) error{u.addEnumValues, u.migrateSchema} {
 		before := *u.result
 		if err := u.runLocked(ctx, phase); err != nil {
 			*u.result = before
-			return u.adviseOnLocks(ctx, err)
+			return u.withLockLimitHint(ctx, err)
 		}
 	}
 	return nil
@@ -51,9 +51,9 @@ select count(*), greatest(64 * ceil(25.0 * count(*) / current_setting('max_conne
 from pg_catalog.pg_inherits i
 where i.inhparent = to_regclass('leat.events')`
 
-// adviseOnLocks says what to do if the lock table is too small. An upgrade is one transaction, so it holds the
+// withLockLimitHint says what to do if the lock table is too small. An upgrade is one transaction, so it holds the
 // locks of all indexes that it replaces.
-func (u *upgrade) adviseOnLocks(ctx context.Context, err error) error {
+func (u *upgrade) withLockLimitHint(ctx context.Context, err error) error {
 	var partitions, locks int
 	if pg, ok := errors.AsType[*pgconn.PgError](err); !ok || !strings.Contains(pg.Hint, "max_locks_per_transaction") ||
 		u.pool.QueryRow(ctx, locksToUpgradeSQL).Scan(&partitions, &locks) != nil {
@@ -81,7 +81,7 @@ $$`
 
 // runLocked runs a phase in a transaction, unless another broker has finished the upgrade meanwhile.
 func (u *upgrade) runLocked(ctx context.Context, phase func(context.Context) error) error {
-	err := u.step(ctx, "wait for the migration lock", func() (err error) {
+	err := u.runWithProgressLog(ctx, "wait for the migration lock", func() (err error) {
 		u.tx, err = lockTx(ctx, u.pool)
 		return err
 	})
@@ -89,7 +89,7 @@ func (u *upgrade) runLocked(ctx context.Context, phase func(context.Context) err
 		return err
 	}
 	defer rollback(ctx, u.tx)
-	if u.current, err = identify(ctx, u.tx, &u.target); err != nil || u.current.state == u.target.state {
+	if u.current, err = readUpgradableState(ctx, u.tx, &u.target); err != nil || u.current.state == u.target.state {
 		return err
 	}
 	if _, err := u.tx.Exec(ctx, upgradeSettingsSQL); err != nil {
@@ -115,8 +115,8 @@ func (u *upgrade) addEnumValues(ctx context.Context) error {
 		}
 	}
 	var statements []string
-	if u.current.format == format1 {
-		statements = format1Kinds()
+	if u.current.legacySchema == format1 {
+		statements = addFormat2KindStatements()
 	}
 	for _, m := range pending {
 		for _, match := range addValuePattern.FindAllStringSubmatch(m.text, -1) {
@@ -154,7 +154,7 @@ func (u *upgrade) lockTables(ctx context.Context) error {
 	return u.exec(ctx, "lock the tables", "lock table "+tables)
 }
 
-func (u *upgrade) change(ctx context.Context) error {
+func (u *upgrade) migrateSchema(ctx context.Context) error {
 	pending := u.target.migrationsAfter(u.current.version)
 	if u.current.locksTables(pending) {
 		if err := u.lockTables(ctx); err != nil {
@@ -164,21 +164,21 @@ func (u *upgrade) change(ctx context.Context) error {
 	if err := u.apply(ctx, pending); err != nil {
 		return err
 	}
-	if err := u.step(ctx, "replace functions", func() error { return replaceFunctions(ctx, u.tx, u.target) }); err != nil {
+	if err := u.runWithProgressLog(ctx, "replace functions", func() error { return replaceFunctions(ctx, u.tx, u.target) }); err != nil {
 		return err
 	}
 	u.result.Functions = true
 	if !u.current.inUse() {
 		return nil
 	}
-	if err := u.finish(ctx, pending); err != nil || u.check == nil {
+	if err := u.runAfterMigrationHooks(ctx, pending); err != nil || u.check == nil {
 		return err
 	}
-	return u.step(ctx, "check the start of the broker", func() error { return u.rehearse(ctx) })
+	return u.runWithProgressLog(ctx, "check the start of the broker", func() error { return u.runCheckInSavepoint(ctx) })
 }
 
-// rehearse runs the check passed to UpgradeIf against the upgraded schema, in a savepoint that it then rolls back.
-func (u *upgrade) rehearse(ctx context.Context) error {
+// runCheckInSavepoint runs the check passed to UpgradeIf against the upgraded schema, in a savepoint that it then rolls back.
+func (u *upgrade) runCheckInSavepoint(ctx context.Context) error {
 	trial, err := u.tx.Begin(ctx)
 	if err != nil {
 		return err
@@ -208,12 +208,12 @@ func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 	if err := u.exec(ctx, "create schema leat", bootstrapSQL); err != nil {
 		return err
 	}
-	if u.current.format != nil {
-		if _, err := u.tx.Exec(ctx, recordSignaturesSQL, u.current.format.functions); err != nil {
+	if u.current.legacySchema != nil {
+		if _, err := u.tx.Exec(ctx, recordSignaturesSQL, u.current.legacySchema.functions); err != nil {
 			return err
 		}
 	}
-	if u.current.format == format1 {
+	if u.current.legacySchema == format1 {
 		if err := u.convertFormat1(ctx); err != nil {
 			return err
 		}
@@ -233,10 +233,10 @@ func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 	return nil
 }
 
-// finish runs the parts of migrations that need the new functions.
-func (u *upgrade) finish(ctx context.Context, applied []migration) error {
+// runAfterMigrationHooks runs the parts of migrations that need the new functions.
+func (u *upgrade) runAfterMigrationHooks(ctx context.Context, applied []migration) error {
 	for _, m := range applied {
-		hook := m.hook()
+		hook := m.afterMigrationCall()
 		var exists bool
 		if err := u.tx.QueryRow(ctx, `select to_regprocedure($1) is not null`, hook).Scan(&exists); err != nil {
 			return err
@@ -248,7 +248,7 @@ func (u *upgrade) finish(ctx context.Context, applied []migration) error {
 			return err
 		}
 	}
-	if u.current.format == format1 {
+	if u.current.legacySchema == format1 {
 		return u.exec(ctx, "rebuild the queues from the log", finishFormat1SQL)
 	}
 	return nil
@@ -256,7 +256,7 @@ func (u *upgrade) finish(ctx context.Context, applied []migration) error {
 
 // exec runs a script as one step.
 func (u *upgrade) exec(ctx context.Context, name, script string) error {
-	return u.step(ctx, name, func() error {
+	return u.runWithProgressLog(ctx, name, func() error {
 		_, err := u.tx.Exec(ctx, script)
 		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Detail != "" {
 			return fmt.Errorf("%w: %s", err, pg.Detail) // the detail names the object that blocks the migration
@@ -268,8 +268,8 @@ func (u *upgrade) exec(ctx context.Context, name, script string) error {
 // progressInterval is how often a step that is still running is logged.
 const progressInterval = 2 * time.Second
 
-// step runs a part of the upgrade, and logs its progress if it takes long.
-func (u *upgrade) step(ctx context.Context, name string, do func() error) error {
+// runWithProgressLog runs a part of the upgrade, and logs its progress if it takes long.
+func (u *upgrade) runWithProgressLog(ctx context.Context, name string, do func() error) error {
 	var reporter sync.WaitGroup
 	defer reporter.Wait()
 	ctx, stop := context.WithCancel(ctx)

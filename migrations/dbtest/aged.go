@@ -17,7 +17,7 @@ import (
 // releases.
 const AgedPartition = 1 << 23
 
-const agedChannelsSQL = `
+const prefillChannelsSQL = `
 select leat_core.declare_channel(c.name, c.kind, c.mode, c.policy::jsonb, 'test')
 from (values
     ('aged-waiting', 'queue', 'standard', '{}'),
@@ -29,8 +29,8 @@ from (values
 where not exists (select from leat.channels x where x.name = c.name);
 select leat.declare_link('aged-done', 'aged-copies') where not exists (select from leat.links)`
 
-// agedTrafficSQL fills the partition %[1]d, and moves the sequence to its end.
-const agedTrafficSQL = `
+// prefillPartitionSQL fills the partition %[1]d, and moves the sequence to its end.
+const prefillPartitionSQL = `
 select leat.publish_batch(c, array['%[1]d', '%[1]d'], array['a', 'b'])
 from unnest(array['aged-waiting', 'aged-fifo', 'aged-done', 'aged-stream']) c;
 select leat.ack('aged-done', array(select p.receipt from leat.poll('aged-done', 2) p));
@@ -46,17 +46,17 @@ select setval('leat.position_seq', %[1]d * %[2]d::bigint), leat_core.make_partit
 //	aged-copies              a stream with the copies of aged-done
 func Age(t testing.TB, pool *pgxpool.Pool, partitions int) {
 	t.Helper()
-	require.NoError(t, age(t.Context(), pool, partitions))
+	require.NoError(t, prefillLog(t.Context(), pool, partitions))
 }
 
-func age(ctx context.Context, pool *pgxpool.Pool, partitions int) error {
+func prefillLog(ctx context.Context, pool *pgxpool.Pool, partitions int) error {
 	var filled int
 	if err := pool.QueryRow(ctx, `select last_value / $1 from leat.position_seq`, AgedPartition).Scan(&filled); err != nil {
 		return err
 	}
-	scripts := []string{agedChannelsSQL}
+	scripts := []string{prefillChannelsSQL}
 	for n := filled + 1; n <= partitions; n++ {
-		scripts = append(scripts, fmt.Sprintf(agedTrafficSQL, n, AgedPartition), `select leat_core.close_partitions()`)
+		scripts = append(scripts, fmt.Sprintf(prefillPartitionSQL, n, AgedPartition), `select leat_core.close_partitions()`)
 	}
 	for _, sql := range scripts {
 		if _, err := pool.Exec(ctx, sql); err != nil {
@@ -66,27 +66,27 @@ func age(ctx context.Context, pool *pgxpool.Pool, partitions int) error {
 	return nil
 }
 
-// agedEnv names the environment variable that sets how many prefilled log partitions each test database from New starts
+// prefillPartitionsEnv names the environment variable that sets how many prefilled log partitions each test database from New starts
 // with.
-const agedEnv = "LEAT_TEST_AGED"
+const prefillPartitionsEnv = "LEAT_TEST_AGED"
 
-// makeAged creates the template database with a long log, for LEAT_TEST_AGED. It deletes the channels that Age
+// createPrefilledTemplate creates the template database with a long log, for LEAT_TEST_AGED. It deletes the channels that Age
 // declared, so that a test finds only its own.
-func (e *environment) makeAged(ctx context.Context) error {
-	partitions, err := strconv.Atoi(os.Getenv(agedEnv))
+func (e *environment) createPrefilledTemplate(ctx context.Context) error {
+	partitions, err := strconv.Atoi(os.Getenv(prefillPartitionsEnv))
 	if err != nil {
-		return fmt.Errorf("read %s: %w", agedEnv, err)
+		return fmt.Errorf("read %s: %w", prefillPartitionsEnv, err)
 	}
-	e.aged = newName()
-	if err := e.create(ctx, e.aged, e.template); err != nil {
+	e.prefilledTemplate = newDatabaseName()
+	if err := e.createDatabase(ctx, e.prefilledTemplate, e.template); err != nil {
 		return err
 	}
-	pool, err := e.connect(ctx, e.aged)
+	pool, err := e.connect(ctx, e.prefilledTemplate)
 	if err != nil {
 		return err
 	}
 	defer pool.Close()
-	if err := age(ctx, pool, partitions); err != nil {
+	if err := prefillLog(ctx, pool, partitions); err != nil {
 		return err
 	}
 	_, err = pool.Exec(ctx, `select leat.delete_link(id) from leat.links;

@@ -49,13 +49,13 @@ var sharedSettings = map[string]string{
 func Cluster(t testing.TB, settings map[string]string) *pgserver.Server {
 	t.Helper()
 	requireSystemTier(t)
-	prepared, err := shared.cluster()
+	prepared, err := sharedEnv.prepareClusterOnce()
 	require.NoError(t, err, "prepare a cluster")
 	dir := Folder(t)
 	out, err := exec.CommandContext(t.Context(), "cp", "-Rp", filepath.Join(prepared, "pgdata"), filepath.Join(prepared, "password"), dir).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	server := start(t, dir, settings)
-	if hostile() {
+	server := startServer(t, dir, settings)
+	if simulatesHostedService() {
 		pool, err := pgxpool.New(t.Context(), server.URL())
 		require.NoError(t, err)
 		defer pool.Close()
@@ -75,10 +75,10 @@ func requireSystemTier(t testing.TB) {
 	}
 }
 
-// start runs a server on a folder until the test ends.
-func start(t testing.TB, dir string, settings map[string]string) *pgserver.Server {
+// startServer runs a server on a folder until the test ends.
+func startServer(t testing.TB, dir string, settings map[string]string) *pgserver.Server {
 	t.Helper()
-	server, err := pgserver.Start(t.Context(), config(dir, settings))
+	server, err := pgserver.Start(t.Context(), serverConfig(dir, settings))
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -92,10 +92,10 @@ func start(t testing.TB, dir string, settings map[string]string) *pgserver.Serve
 func (e *environment) prepareCluster() (dir string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	if e.prepared, err = makeFolder(inMemory()); err != nil {
+	if e.preparedClusterDir, err = makeTempDir(inMemory()); err != nil {
 		return "", err
 	}
-	server, err := pgserver.Start(ctx, config(e.prepared, map[string]string{"fsync": "off"}))
+	server, err := pgserver.Start(ctx, serverConfig(e.preparedClusterDir, map[string]string{"fsync": "off"}))
 	if err != nil {
 		return "", err
 	}
@@ -105,7 +105,7 @@ func (e *environment) prepareCluster() (dir string, err error) {
 		return "", err
 	}
 	defer pool.Close()
-	return e.prepared, e.migrate(ctx, pool)
+	return e.preparedClusterDir, e.migrate(ctx, pool)
 }
 
 // Folder makes a folder for the data of a server. The server's user may enter it, unlike a
@@ -117,15 +117,15 @@ func Folder(t testing.TB) string {
 	if _, measures := t.(*testing.B); measures {
 		parent = ""
 	}
-	dir, err := makeFolder(parent)
+	dir, err := makeTempDir(parent)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
 	return dir
 }
 
-func makeFolder(parent string) (string, error) { return os.MkdirTemp(parent, "leat-test-") }
+func makeTempDir(parent string) (string, error) { return os.MkdirTemp(parent, "leat-test-") }
 
-func config(dir string, settings map[string]string) pgserver.Config {
+func serverConfig(dir string, settings map[string]string) pgserver.Config {
 	all := maps.Clone(testSettings)
 	maps.Copy(all, settings)
 	return pgserver.Config{DataDir: dir, Settings: all, Logger: slog.New(slog.DiscardHandler)}

@@ -30,21 +30,21 @@ const URLEnv = "LEAT_TEST_DATABASE_URL"
 // timeout is the default deadline for work that has none of its own.
 const timeout = 2 * time.Minute
 
-// shared belongs to all tests of this binary.
-var shared environment
+// sharedEnv belongs to all tests of this binary.
+var sharedEnv environment
 
 type environment struct {
-	functions []fs.FS
-	cluster   func() (dir string, err error) // runs prepareCluster once; nil until Main runs
-	prepared  string                         // folder of the prepared cluster
+	sqlFunctionFiles   []fs.FS
+	prepareClusterOnce func() (dir string, err error) // runs prepareCluster once; nil until Main runs
+	preparedClusterDir string                         // folder of the prepared cluster
 
-	once     sync.Once
-	err      error
-	server   *pgserver.Server // nil when URLEnv is set
-	dir      string
-	admin    *pgxpool.Pool // pool for creating and dropping databases; not connected to the template
-	template string
-	aged     string // a copy of the template with a long log; "" without agedEnv
+	once              sync.Once
+	err               error
+	server            *pgserver.Server // nil when URLEnv is set
+	dir               string
+	admin             *pgxpool.Pool // pool for creating and dropping databases; not connected to the template
+	template          string
+	prefilledTemplate string // a copy of the template with a long log; "" without prefillPartitionsEnv
 }
 
 // Main runs the tests of a binary and returns its exit code. functions are the folders for
@@ -56,13 +56,13 @@ func Main(m *testing.M, functions ...fs.FS) int {
 // MainIgnoring runs the tests like Main, but exempts the given goroutines from the leak check, for libraries that leave
 // some running.
 func MainIgnoring(m *testing.M, goroutines []goleak.Option, functions ...fs.FS) int {
-	shared.functions, shared.cluster = functions, sync.OnceValues(shared.prepareCluster)
+	sharedEnv.sqlFunctionFiles, sharedEnv.prepareClusterOnce = functions, sync.OnceValues(sharedEnv.prepareCluster)
 	// Tests are short by default. make test-full runs them with -short=false.
 	if err := flag.Set("test.short", "true"); err != nil {
 		panic(err)
 	}
 	code := m.Run()
-	err := shared.close()
+	err := sharedEnv.close()
 	if err == nil && code == 0 {
 		err = goleak.Find(goroutines...)
 	}
@@ -86,30 +86,30 @@ func Rounds(short, full int) int {
 // test, even if sessions still use it.
 func New(t testing.TB) *pgxpool.Pool {
 	t.Helper()
-	require.NoError(t, shared.open(), "start the test server")
-	return shared.clone(t, cmp.Or(shared.aged, shared.template))
+	require.NoError(t, sharedEnv.ensureStarted(), "start the test server")
+	return sharedEnv.cloneDatabase(t, cmp.Or(sharedEnv.prefilledTemplate, sharedEnv.template))
 }
 
 // NewYoung creates a migrated test database whose log is empty, even under make test-hostile, where New prefills it. It
 // is for tests that lay out or restore the log themselves.
 func NewYoung(t testing.TB) *pgxpool.Pool {
 	t.Helper()
-	require.NoError(t, shared.open(), "start the test server")
-	return shared.clone(t, shared.template)
+	require.NoError(t, sharedEnv.ensureStarted(), "start the test server")
+	return sharedEnv.cloneDatabase(t, sharedEnv.template)
 }
 
 // NewEmpty makes a database without migrations for the test.
 func NewEmpty(t testing.TB) *pgxpool.Pool {
 	t.Helper()
-	require.NoError(t, shared.open(), "start the test server")
-	return shared.clone(t, "template0")
+	require.NoError(t, sharedEnv.ensureStarted(), "start the test server")
+	return sharedEnv.cloneDatabase(t, "template0")
 }
 
 // NewCopy makes a copy of a test database, which must not be in use. It closes the pool's idle connections.
 func NewCopy(t testing.TB, original *pgxpool.Pool) *pgxpool.Pool {
 	t.Helper()
 	original.Reset()
-	return shared.clone(t, original.Config().ConnConfig.Database)
+	return sharedEnv.cloneDatabase(t, original.Config().ConnConfig.Database)
 }
 
 // NewURL creates a test database like New, and also returns its URL, for tests that open their own connections.
@@ -132,9 +132,9 @@ func SmallPool(address string) string {
 	return address + separator + "pool_max_conns=8"
 }
 
-// open starts the server and makes the template, at its first call.
-func (e *environment) open() error {
-	if e.cluster == nil {
+// ensureStarted starts the server and makes the template, at its first call.
+func (e *environment) ensureStarted() error {
+	if e.prepareClusterOnce == nil {
 		return errors.New("the package needs a TestMain that calls dbtest.Main")
 	}
 	e.once.Do(func() {
@@ -148,10 +148,10 @@ func (e *environment) open() error {
 func (e *environment) start(ctx context.Context) (err error) {
 	address := os.Getenv(URLEnv)
 	if address == "" {
-		if e.dir, err = makeFolder(inMemory()); err != nil {
+		if e.dir, err = makeTempDir(inMemory()); err != nil {
 			return err
 		}
-		if e.server, err = pgserver.Start(ctx, config(e.dir, sharedSettings)); err != nil {
+		if e.server, err = pgserver.Start(ctx, serverConfig(e.dir, sharedSettings)); err != nil {
 			return err
 		}
 		address = e.server.URL()
@@ -159,13 +159,13 @@ func (e *environment) start(ctx context.Context) (err error) {
 	if e.admin, err = pgxpool.New(ctx, address); err != nil {
 		return err
 	}
-	if hostile() {
+	if simulatesHostedService() {
 		if _, err := e.admin.Exec(ctx, hostedOwnerSQL); err != nil {
 			return err
 		}
 	}
-	e.template = newName()
-	if err := e.create(ctx, e.template, "template0"); err != nil {
+	e.template = newDatabaseName()
+	if err := e.createDatabase(ctx, e.template, "template0"); err != nil {
 		return err
 	}
 	pool, err := e.connect(ctx, e.template)
@@ -174,16 +174,16 @@ func (e *environment) start(ctx context.Context) (err error) {
 	}
 	// A template must have no sessions while it is cloned.
 	defer pool.Close()
-	if err := e.migrate(ctx, pool); err != nil || os.Getenv(agedEnv) == "" {
+	if err := e.migrate(ctx, pool); err != nil || os.Getenv(prefillPartitionsEnv) == "" {
 		return err
 	}
 	pool.Close()
-	return e.makeAged(ctx)
+	return e.createPrefilledTemplate(ctx)
 }
 
 // migrate makes a database that tests get copies of.
 func (e *environment) migrate(ctx context.Context, pool *pgxpool.Pool) error {
-	if _, err := migrations.Run(ctx, pool, e.functions...); err != nil {
+	if _, err := migrations.Run(ctx, pool, e.sqlFunctionFiles...); err != nil {
 		return fmt.Errorf("migrate the template: %w", err)
 	}
 	// Force the default role names, which tests hard-code, even if other test databases on the server already use them.
@@ -207,29 +207,29 @@ func (e *environment) close() error {
 	var errs []error
 	if e.admin != nil {
 		if e.server == nil {
-			errs = append(errs, e.drop(ctx, e.template), e.drop(ctx, cmp.Or(e.aged, e.template)))
+			errs = append(errs, e.dropDatabase(ctx, e.template), e.dropDatabase(ctx, cmp.Or(e.prefilledTemplate, e.template)))
 		}
 		e.admin.Close()
 	}
 	if e.server != nil {
 		errs = append(errs, e.server.Stop(ctx))
 	}
-	return errors.Join(append(errs, os.RemoveAll(e.dir), os.RemoveAll(e.prepared))...)
+	return errors.Join(append(errs, os.RemoveAll(e.dir), os.RemoveAll(e.preparedClusterDir))...)
 }
 
-func (e *environment) clone(t testing.TB, template string) *pgxpool.Pool {
+func (e *environment) cloneDatabase(t testing.TB, template string) *pgxpool.Pool {
 	t.Helper()
-	name := newName()
-	require.NoError(t, e.create(t.Context(), name, template))
+	name := newDatabaseName()
+	require.NoError(t, e.createDatabase(t.Context(), name, template))
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
-		require.NoError(t, e.drop(ctx, name))
+		require.NoError(t, e.dropDatabase(ctx, name))
 	})
 	pool, err := e.connect(t.Context(), name)
 	require.NoError(t, err)
 	t.Cleanup(func() { closePool(t, pool) })
-	if hostile() {
+	if simulatesHostedService() {
 		require.NoError(t, e.asSuperuser(t.Context(), name, func(admin *pgxpool.Pool) error {
 			MakeHostile(t, admin)
 			return nil
@@ -239,22 +239,22 @@ func (e *environment) clone(t testing.TB, template string) *pgxpool.Pool {
 	return pool
 }
 
-// create makes a database. Copying the files takes less CPU than the default strategy, keeps the catalog cache files, and
+// createDatabase makes a database. Copying the files takes less CPU than the default strategy, keeps the catalog cache files, and
 // adds nothing to the write-ahead log that other tests decode.
-func (e *environment) create(ctx context.Context, name, template string) error {
+func (e *environment) createDatabase(ctx context.Context, name, template string) error {
 	sql := fmt.Sprintf("create database %s template %s strategy file_copy encoding 'UTF8' locale 'C'", name, template)
-	if hostile() {
-		sql += " owner " + hostedOwner
+	if simulatesHostedService() {
+		sql += " owner " + hostedOwnerRole
 	}
-	if _, err := e.admin.Exec(ctx, sql); err != nil || !hostile() || template != "template0" {
+	if _, err := e.admin.Exec(ctx, sql); err != nil || !simulatesHostedService() || template != "template0" {
 		return err
 	}
 	return e.asSuperuser(ctx, name, func(admin *pgxpool.Pool) error { return RefuseFunctions(ctx, admin) })
 }
 
-// drop drops a database. A database with logical slots cannot be dropped while sessions
+// dropDatabase drops a database. A database with logical slots cannot be dropped while sessions
 // read from them, so these sessions are ended first.
-func (e *environment) drop(ctx context.Context, name string) error {
+func (e *environment) dropDatabase(ctx context.Context, name string) error {
 	for {
 		_, err := e.admin.Exec(ctx, fmt.Sprintf("drop database if exists %s with (force)", name))
 		var pg *pgconn.PgError
@@ -274,11 +274,11 @@ func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Po
 		return nil, err
 	}
 	address.Path = "/" + database
-	if hostile() {
+	if simulatesHostedService() {
 		query := address.Query()
 		query.Del("user")
 		query.Del("password")
-		address.User, address.RawQuery = url.UserPassword(hostedOwner, hostedOwner), query.Encode()
+		address.User, address.RawQuery = url.UserPassword(hostedOwnerRole, hostedOwnerRole), query.Encode()
 	}
 	config, err := PoolConfig(address.String())
 	if err != nil {
@@ -305,5 +305,5 @@ func closePool(t testing.TB, pool *pgxpool.Pool) {
 	}
 }
 
-// newName makes a database name that needs no quotes.
-func newName() string { return "leat_test_" + strings.ToLower(rand.Text()[:12]) }
+// newDatabaseName makes a database name that needs no quotes.
+func newDatabaseName() string { return "leat_test_" + strings.ToLower(rand.Text()[:12]) }

@@ -54,8 +54,8 @@ func MakeHostile(t testing.TB, pool *pgxpool.Pool) {
 	pool.Reset()
 }
 
-// refuseSQL refuses some functions as Aurora does, and others as an administrator can.
-const refuseSQL = `
+// denyFunctionsSQL refuses some functions as Aurora does, and others as an administrator can.
+const denyFunctionsSQL = `
 do $$
 declare
     f record;
@@ -78,12 +78,12 @@ $$`
 // RefuseFunctions makes those functions of PostgreSQL fail in the pool's database that a hosted service may refuse. The
 // pool's role must be a superuser, who can still call some of them.
 func RefuseFunctions(ctx context.Context, pool *pgxpool.Pool) error {
-	_, err := pool.Exec(ctx, refuseSQL)
+	_, err := pool.Exec(ctx, denyFunctionsSQL)
 	return err
 }
 
-// hostedOwner owns the test databases under HostileEnv. It has the rights that hosted services give to their customers.
-const hostedOwner = "hosted_owner"
+// hostedOwnerRole owns the test databases under HostileEnv. It has the rights that hosted services give to their customers.
+const hostedOwnerRole = "hosted_owner"
 
 // hostedOwnerSQL also grants session_replication_role, with which tests edit the log.
 const hostedOwnerSQL = `
@@ -107,7 +107,7 @@ func (e *environment) asSuperuser(ctx context.Context, database string, do func(
 	return do(pool)
 }
 
-func hostile() bool { return os.Getenv(HostileEnv) != "" }
+func simulatesHostedService() bool { return os.Getenv(HostileEnv) != "" }
 
 // PoolConfig is pgxpool.ParseConfig for tests. The pool enforces the same session settings as a broker's, except that
 // idle transactions do not time out, and that application_name defaults to dbtest.

@@ -11,21 +11,21 @@ import (
 
 // Proxy forwards TCP connections to a server, and injects network faults.
 type Proxy struct {
-	listener net.Listener
-	accepts  sync.WaitGroup
-	copies   sync.WaitGroup
+	listener     net.Listener
+	acceptLoopWG sync.WaitGroup
+	forwardersWG sync.WaitGroup
 
 	mu               sync.Mutex
 	network, address string // the upstream server's address
-	silent           bool
-	pairs            []*pair // connections that are still forwarded
-	broken           []*pair // broken connections, closed during cleanup
+	dropsTraffic     bool
+	activeConns      []*proxiedConn // connections that are still forwarded
+	brokenConns      []*proxiedConn // broken connections, closed during cleanup
 }
 
-// pair is one connection through the proxy.
-type pair struct {
-	near, far net.Conn
-	silent    chan struct{} // closed when nothing is passed on any more
+// proxiedConn is one connection through the proxy.
+type proxiedConn struct {
+	client, server net.Conn
+	dropTraffic    chan struct{} // closed when nothing is passed on any more
 }
 
 // NewProxy starts a proxy in front of the server at the address.
@@ -34,15 +34,15 @@ func NewProxy(t testing.TB, network, address string) *Proxy {
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	p := &Proxy{listener: listener, network: network, address: address}
-	p.accepts.Go(func() { p.accept(t.Context()) })
+	p.acceptLoopWG.Go(func() { p.acceptLoop(t.Context()) })
 	t.Cleanup(func() {
 		_ = listener.Close()
-		p.accepts.Wait() // wait for the accept loop to end, so that no new connection can appear
+		p.acceptLoopWG.Wait() // wait for the accept loop to end, so that no new connection can appear
 		p.Cut()
-		for _, c := range p.broken {
+		for _, c := range p.brokenConns {
 			c.close()
 		}
-		p.copies.Wait()
+		p.forwardersWG.Wait()
 	})
 	return p
 }
@@ -59,16 +59,16 @@ func (p *Proxy) PointAt(network, address string) {
 
 // Cut closes all connections, at both ends.
 func (p *Proxy) Cut() {
-	for _, c := range p.take() {
+	for _, c := range p.takeActiveConns() {
 		c.close()
 	}
 }
 
 // CutServer closes the server's end of all connections. Their clients hear nothing.
 func (p *Proxy) CutServer() {
-	for _, c := range p.take() {
-		close(c.silent)
-		_ = c.far.Close()
+	for _, c := range p.takeActiveConns() {
+		close(c.dropTraffic)
+		_ = c.server.Close()
 	}
 }
 
@@ -76,10 +76,10 @@ func (p *Proxy) CutServer() {
 // connections too, until Speak.
 func (p *Proxy) Silence() {
 	p.mu.Lock()
-	p.silent = true
+	p.dropsTraffic = true
 	p.mu.Unlock()
-	for _, c := range p.take() {
-		close(c.silent)
+	for _, c := range p.takeActiveConns() {
+		close(c.dropTraffic)
 	}
 }
 
@@ -87,19 +87,19 @@ func (p *Proxy) Silence() {
 func (p *Proxy) Speak() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.silent = false
+	p.dropsTraffic = false
 }
 
-// take returns the connections that were not broken yet.
-func (p *Proxy) take() []*pair {
+// takeActiveConns returns the connections that were not broken yet.
+func (p *Proxy) takeActiveConns() []*proxiedConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	taken := p.pairs
-	p.pairs, p.broken = nil, append(p.broken, taken...)
+	taken := p.activeConns
+	p.activeConns, p.brokenConns = nil, append(p.brokenConns, taken...)
 	return taken
 }
 
-func (p *Proxy) accept(ctx context.Context) {
+func (p *Proxy) acceptLoop(ctx context.Context) {
 	for {
 		near, err := p.listener.Accept()
 		if err != nil {
@@ -113,27 +113,27 @@ func (p *Proxy) accept(ctx context.Context) {
 			_ = near.Close() // the client sees a closed connection
 			continue
 		}
-		c := &pair{near: near, far: far, silent: make(chan struct{})}
+		c := &proxiedConn{client: near, server: far, dropTraffic: make(chan struct{})}
 		p.mu.Lock()
-		if p.silent {
-			close(c.silent)
-			p.broken = append(p.broken, c)
+		if p.dropsTraffic {
+			close(c.dropTraffic)
+			p.brokenConns = append(p.brokenConns, c)
 		} else {
-			p.pairs = append(p.pairs, c)
+			p.activeConns = append(p.activeConns, c)
 		}
 		p.mu.Unlock()
-		p.copies.Go(func() { c.copy(near, far) })
-		p.copies.Go(func() { c.copy(far, near) })
+		p.forwardersWG.Go(func() { c.forward(near, far) })
+		p.forwardersWG.Go(func() { c.forward(far, near) })
 	}
 }
 
-// copy forwards data in one direction, or drops it if the connection is silenced.
-func (c *pair) copy(from, to net.Conn) {
+// forward forwards data in one direction, or drops it if the connection is silenced.
+func (c *proxiedConn) forward(from, to net.Conn) {
 	buffer := make([]byte, 32<<10)
 	for {
 		n, err := from.Read(buffer)
 		select {
-		case <-c.silent:
+		case <-c.dropTraffic:
 			if err != nil {
 				return
 			}
@@ -150,7 +150,7 @@ func (c *pair) copy(from, to net.Conn) {
 	}
 }
 
-func (c *pair) close() {
-	_ = c.near.Close() // closing twice is harmless
-	_ = c.far.Close()
+func (c *proxiedConn) close() {
+	_ = c.client.Close() // closing twice is harmless
+	_ = c.server.Close()
 }

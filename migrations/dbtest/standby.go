@@ -23,9 +23,9 @@ import (
 func Standby(t testing.TB, primary *pgserver.Server, settings map[string]string) *pgserver.Server {
 	t.Helper()
 	dir := Folder(t)
-	copyTo(t, primary, dir)
-	server := start(t, dir, settings)
-	await(t, primary)
+	copyDataToStandby(t, primary, dir)
+	server := startServer(t, dir, settings)
+	requireSyncStandby(t, primary)
 	return server
 }
 
@@ -34,13 +34,13 @@ func Standby(t testing.TB, primary *pgserver.Server, settings map[string]string)
 func Follow(t testing.TB, server, primary *pgserver.Server) {
 	t.Helper()
 	require.NoError(t, os.RemoveAll(filepath.Join(server.DataDir(), "pgdata")))
-	copyTo(t, primary, server.DataDir())
+	copyDataToStandby(t, primary, server.DataDir())
 	require.NoError(t, server.Restart(t.Context()))
-	await(t, primary)
+	requireSyncStandby(t, primary)
 }
 
-// copyTo copies the data of a server to the folder of a standby.
-func copyTo(t testing.TB, primary *pgserver.Server, dir string) {
+// copyDataToStandby copies the data of a server to the folder of a standby.
+func copyDataToStandby(t testing.TB, primary *pgserver.Server, dir string) {
 	t.Helper()
 	var programs string
 	conn, err := pgx.Connect(t.Context(), primary.URL())
@@ -54,11 +54,11 @@ func copyTo(t testing.TB, primary *pgserver.Server, dir string) {
 	password, err := os.ReadFile(filepath.Join(primary.DataDir(), "password"))
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "password"), password, 0o600))
-	giveTo(t, primary.DataDir(), dir)
+	copyOwnership(t, primary.DataDir(), dir)
 }
 
-// await makes all later commits of a primary wait for its standby.
-func await(t testing.TB, primary *pgserver.Server) {
+// requireSyncStandby makes all later commits of a primary wait for its standby.
+func requireSyncStandby(t testing.TB, primary *pgserver.Server) {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), primary.URL())
 	require.NoError(t, err)
@@ -86,8 +86,8 @@ func Promote(t testing.TB, standby *pgserver.Server) {
 	}
 }
 
-// giveTo makes the owner of one folder the owner of everything in another folder.
-func giveTo(t testing.TB, like, dir string) {
+// copyOwnership makes the owner of one folder the owner of everything in another folder.
+func copyOwnership(t testing.TB, like, dir string) {
 	t.Helper()
 	info, err := os.Stat(like)
 	require.NoError(t, err)

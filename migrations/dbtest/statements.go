@@ -33,7 +33,7 @@ func PrepareAll(t *testing.T, statements ...string) {
 		conn.Release()
 		require.NoError(t, err, name)
 	}
-	require.Equal(t, sourceStatements(t), slices.Sorted(maps.Keys(given)), "the statements of the sources are not those of the test")
+	require.Equal(t, statementNamesInSource(t), slices.Sorted(maps.Keys(given)), "the statements of the sources are not those of the test")
 }
 
 // statementName reads the name from the first line.
@@ -42,8 +42,8 @@ func statementName(sql string) (name string, ok bool) {
 	return strings.CutPrefix(line, "-- ")
 }
 
-// sourceStatements returns the names of all statements in the current folder.
-func sourceStatements(t *testing.T) (names []string) {
+// statementNamesInSource returns the names of all statements in the current folder.
+func statementNamesInSource(t *testing.T) (names []string) {
 	t.Helper()
 	files, err := os.ReadDir(".")
 	require.NoError(t, err)

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-const mutations = 500 // mutations per corpus entry
+const mutationsPerEntry = 500 // mutations per corpus entry
 
 // Mutating wraps a target, so that each corpus entry is followed by mutations from a fixed seed. Under go test -fuzz
 // it returns the target itself.
@@ -25,7 +25,7 @@ func Mutating[T string | []byte](target func(*testing.T, T)) func(*testing.T, T)
 			}
 		})
 		random := rand.New(rand.NewPCG(1, uint64(len(entry))))
-		for range 1 + mutations {
+		for range 1 + mutationsPerEntry {
 			if target(t, input); t.Failed() {
 				return
 			}

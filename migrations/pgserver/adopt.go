@@ -11,12 +11,12 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// trustedHost matches the rules with which initdb lets every local user in over TCP.
-var trustedHost = regexp.MustCompile(`(?m)^(host[ \t]+(?:all|replication)[ \t]+all[ \t]+(?:127\.0\.0\.1/32|::1/128)[ \t]+)trust\b`)
+// hbaTrustRulePattern matches the rules with which initdb lets every local user in over TCP.
+var hbaTrustRulePattern = regexp.MustCompile(`(?m)^(host[ \t]+(?:all|replication)[ \t]+all[ \t]+(?:127\.0\.0\.1/32|::1/128)[ \t]+)trust\b`)
 
-// adopt secures and configures a cluster that Leat did not initialize. pg_upgrade leaves one, because it copies no
+// adoptExternalCluster secures and configures a cluster that Leat did not initialize. pg_upgrade leaves one, because it copies no
 // configuration files.
-func (c *cluster) adopt(log *slog.Logger) error {
+func (c *cluster) adoptExternalCluster(log *slog.Logger) error {
 	confFile, hbaFile := filepath.Join(c.pgdata, "postgresql.conf"), filepath.Join(c.pgdata, "pg_hba.conf")
 	conf, err := os.ReadFile(confFile)
 	if err != nil {
@@ -30,10 +30,10 @@ func (c *cluster) adopt(log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	if trustedHost.Match(hba) {
+	if hbaTrustRulePattern.Match(hba) {
 		log.Warn("PostgreSQL trusted connections on the loopback port; they need a password from now on", "file", hbaFile)
 	}
-	if err := c.writeFile(hbaFile, trustedHost.ReplaceAllString(string(hba), "${1}scram-sha-256")); err != nil || included {
+	if err := c.writeFile(hbaFile, hbaTrustRulePattern.ReplaceAllString(string(hba), "${1}scram-sha-256")); err != nil || included {
 		return err
 	}
 	return c.writeFile(confFile, mainConf+string(conf))

@@ -67,12 +67,12 @@ func findBinaries(ctx context.Context, explicit, pgdata string, major int) (bina
 	}
 	folders := []string{explicit}
 	if explicit == "" {
-		folders = candidates(ctx)
+		folders = candidateBinDirs(ctx)
 	}
 	missing := &NotFoundError{Dir: explicit}
 	var found []int
 	for _, dir := range folders {
-		b, err := inspect(ctx, dir)
+		b, err := inspectBinaries(ctx, dir)
 		switch {
 		case err != nil:
 			continue
@@ -90,8 +90,8 @@ func findBinaries(ctx context.Context, explicit, pgdata string, major int) (bina
 	return binaries{}, missing
 }
 
-// candidates lists the folders that may have a server, the best first.
-func candidates(ctx context.Context) []string {
+// candidateBinDirs lists the folders that may have a server, the best first.
+func candidateBinDirs(ctx context.Context) []string {
 	var dirs []string
 	if out, err := exec.CommandContext(ctx, "pg_config", "--bindir").Output(); err == nil {
 		dirs = append(dirs, strings.TrimSpace(string(out)))
@@ -121,8 +121,8 @@ func candidates(ctx context.Context) []string {
 	return dirs
 }
 
-// inspect asks the postgres program in a folder for its version.
-func inspect(ctx context.Context, dir string) (binaries, error) {
+// inspectBinaries asks the postgres program in a folder for its version.
+func inspectBinaries(ctx context.Context, dir string) (binaries, error) {
 	b := binaries{dir: dir}
 	if _, err := exec.LookPath(b.path("initdb")); err != nil {
 		return b, err

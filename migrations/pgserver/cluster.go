@@ -25,8 +25,8 @@ const maxSocketPath = 104 - len("/.s.PGSQL.65535.lock") - 1
 // Path of an open folder on Linux. A process can use it even if it may not enter the
 // parents of the folder.
 const (
-	handlePath = "/proc/self/fd"
-	handleFD   = "3" // the first of exec.Cmd's ExtraFiles
+	procFDDir   = "/proc/self/fd"
+	dirHandleFD = "3" // the first of exec.Cmd's ExtraFiles
 )
 
 // cluster is a data folder with its settings.
@@ -39,13 +39,13 @@ type cluster struct {
 	account   account // the user that runs the server
 	noSync    bool    // for tests, whose data need not survive a power cut
 
-	// handle is an open descriptor of the data folder. It is set if the server's OS user cannot enter a parent folder,
+	// dirHandle is an open descriptor of the data folder. It is set if the server's OS user cannot enter a parent folder,
 	// and so cannot use the path.
-	handle *os.File
+	dirHandle *os.File
 }
 
-// locate looks at a data folder without changing it.
-func locate(dir string) (cluster, error) {
+// inspectCluster looks at a data folder without changing it.
+func inspectCluster(dir string) (cluster, error) {
 	c := cluster{dir: dir, pgdata: filepath.Join(dir, "pgdata")}
 	text, err := os.ReadFile(filepath.Join(c.pgdata, "PG_VERSION"))
 	switch {
@@ -95,10 +95,10 @@ func (c *cluster) checkAccess(ctx context.Context, bin binaries) error {
 	if err == nil {
 		return nil
 	}
-	if _, procErr := os.Stat(handlePath); procErr != nil {
+	if _, procErr := os.Stat(procFDDir); procErr != nil {
 		return fmt.Errorf("user %s must be able to enter %s and its parent folders (chmod o+x): %w", c.account.name, c.dir, err)
 	}
-	c.handle, err = os.Open(c.dir)
+	c.dirHandle, err = os.Open(c.dir)
 	return err
 }
 
@@ -109,18 +109,18 @@ func (c *cluster) command(ctx context.Context, program string, args ...string) *
 	cmd.Dir = "/"
 	c.account.apply(cmd)
 	dieWithParent(cmd)
-	if c.handle != nil {
-		cmd.ExtraFiles = []*os.File{c.handle}
+	if c.dirHandle != nil {
+		cmd.ExtraFiles = []*os.File{c.dirHandle}
 	}
 	return cmd
 }
 
-// childPath translates a path below dir into the form that a process started by command can access.
-func (c *cluster) childPath(path string) string {
-	if c.handle == nil {
+// pathForSubprocess translates a path below dir into the form that a process started by command can access.
+func (c *cluster) pathForSubprocess(path string) string {
+	if c.dirHandle == nil {
 		return path
 	}
-	return handlePath + "/" + handleFD + strings.TrimPrefix(path, c.dir)
+	return procFDDir + "/" + dirHandleFD + strings.TrimPrefix(path, c.dir)
 }
 
 // create runs initdb if there is no cluster yet. It also writes Leat's settings.
@@ -132,7 +132,7 @@ func (c *cluster) create(ctx context.Context, bin binaries, log *slog.Logger) er
 		}
 		c.major = bin.major
 	}
-	if err := c.adopt(log); err != nil {
+	if err := c.adoptExternalCluster(log); err != nil {
 		return err
 	}
 	password, err := os.ReadFile(c.passwordFile())
@@ -144,7 +144,7 @@ func (c *cluster) create(ctx context.Context, bin binaries, log *slog.Logger) er
 	if err != nil {
 		return err
 	}
-	return c.writeFile(filepath.Join(c.pgdata, "leat.conf"), defaults(disk))
+	return c.writeFile(filepath.Join(c.pgdata, "leat.conf"), defaultConf(disk))
 }
 
 func (c *cluster) passwordFile() string { return filepath.Join(c.dir, "password") }
@@ -160,7 +160,7 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 		return err
 	}
 	args := []string{
-		"--pgdata", c.childPath(half), "--username", role, "--pwfile", c.childPath(c.passwordFile()),
+		"--pgdata", c.pathForSubprocess(half), "--username", superuserName, "--pwfile", c.pathForSubprocess(c.passwordFile()),
 		"--auth-local", "trust", "--auth-host", "scram-sha-256",
 		"--encoding", "UTF8", "--locale", "C", "--data-checksums",
 	}
@@ -180,7 +180,7 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 	if err != nil {
 		return err
 	}
-	if err := c.writeFile(conf, mainConf+probedSetting(string(made))); err != nil {
+	if err := c.writeFile(conf, mainConf+sharedMemorySetting(string(made))); err != nil {
 		return err
 	}
 	if err := os.Rename(half, c.pgdata); err != nil {
@@ -246,9 +246,9 @@ func (c *cluster) makeSocketDir() error {
 	return fmt.Errorf("make socket folder: %w", errors.Join(errs...))
 }
 
-// serve starts the server process.
-func (c *cluster) serve(bin binaries, settings map[string]string, log *slog.Logger) (*process, error) {
-	args := []string{"-D", c.childPath(c.pgdata)}
+// startPostgres starts the server process.
+func (c *cluster) startPostgres(bin binaries, settings map[string]string, log *slog.Logger) (*process, error) {
+	args := []string{"-D", c.pathForSubprocess(c.pgdata)}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		args = append(args, "-c", name+"="+settings[name])
 	}

@@ -7,7 +7,7 @@ import (
 
 // StartOrphan runs a server without an owner, like a server whose owner has died.
 func StartOrphan(ctx context.Context, dir string) (pid int, exited <-chan struct{}, err error) {
-	c, err := locate(dir)
+	c, err := inspectCluster(dir)
 	if err != nil {
 		return 0, nil, err
 	}

@@ -46,8 +46,8 @@ func lockFolder(c *cluster) (*folderLock, error) {
 	return &folderLock{file}, c.account.own(file.Name())
 }
 
-// record writes the pid of this process into the lock file.
-func (l *folderLock) record() error {
+// writePID writes the pid of this process into the lock file.
+func (l *folderLock) writePID() error {
 	if err := l.file.Truncate(0); err != nil {
 		return err
 	}

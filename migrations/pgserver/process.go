@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	sigFast      = syscall.SIGINT  // PostgreSQL's fast shutdown: end sessions, checkpoint, exit
-	sigImmediate = syscall.SIGQUIT // PostgreSQL's immediate shutdown: exit now, recover at the next start
+	sigFastShutdown      = syscall.SIGINT  // PostgreSQL's fast shutdown: end sessions, checkpoint, exit
+	sigImmediateShutdown = syscall.SIGQUIT // PostgreSQL's immediate shutdown: exit now, recover at the next start
 )
 
 // process is a server process from its start to its end.
@@ -27,7 +27,7 @@ type process struct {
 	started time.Time
 	exited  chan struct{}
 	err     error // why the process ended; set before exited is closed
-	tail    tail
+	logTail logTail
 }
 
 // startProcess starts a command whose error output is the server's log.
@@ -61,7 +61,7 @@ func (p *process) run(started chan<- error, out, in *os.File, log *slog.Logger) 
 	logged := make(chan struct{})
 	go func() {
 		defer close(logged)
-		p.tail.copy(out, log)
+		p.logTail.forwardToLogger(out, log)
 	}()
 	p.err = p.cmd.Wait()
 	// Wait at most a second for the rest of the server's log, because its children may outlive it and keep the pipe
@@ -90,13 +90,13 @@ func (p *process) killAll() {
 	p.signal(syscall.SIGKILL)
 }
 
-// failure says how the server ended, with the last important lines of its log.
-func (p *process) failure() error {
+// exitError says how the server ended, with the last important lines of its log.
+func (p *process) exitError() error {
 	how := "exit status 0"
 	if p.err != nil {
 		how = p.err.Error()
 	}
-	return fmt.Errorf("postgres ended (%s): %s", how, p.tail.text())
+	return fmt.Errorf("postgres ended (%s): %s", how, p.logTail.text())
 }
 
 func signalPID(pid int, sig syscall.Signal) error {
@@ -108,21 +108,21 @@ func signalPID(pid int, sig syscall.Signal) error {
 	return p.Signal(sig)
 }
 
-// tail keeps the last important lines of the server's log.
-type tail struct {
+// logTail keeps the last important lines of the server's log.
+type logTail struct {
 	mu    sync.Mutex
 	lines []string
 }
 
 const tailLines = 5
 
-func (t *tail) text() string {
+func (t *logTail) text() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return strings.Join(t.lines, "; ")
 }
 
-func (t *tail) add(line string) {
+func (t *logTail) add(line string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.lines = append(t.lines, line)
@@ -131,9 +131,9 @@ func (t *tail) add(line string) {
 	}
 }
 
-// copy passes the lines of the server's log to the logger. It reads until the end of the
+// forwardToLogger passes the lines of the server's log to the logger. It reads until the end of the
 // log, because a server stops working if its log is not read.
-func (t *tail) copy(from io.Reader, log *slog.Logger) {
+func (t *logTail) forwardToLogger(from io.Reader, log *slog.Logger) {
 	lines := bufio.NewReaderSize(from, 8192)
 	level, keep := slog.LevelDebug, false
 	for {
@@ -144,26 +144,26 @@ func (t *tail) copy(from io.Reader, log *slog.Logger) {
 		}
 		line := string(text)
 		if s, ok := severityOf(line); ok {
-			level, keep = s.level, s.keep && !strings.HasPrefix(line, notReady)
+			level, keep = s.level, s.keepInTail && !strings.HasPrefix(line, notReadyPrefix)
 		}
-		if keep || strings.Contains(line, diskFull) { // keep a disk-full line, because later lines may only report a failed checkpoint
+		if keep || strings.Contains(line, diskFullMessage) { // keep a disk-full line, because later lines may only report a failed checkpoint
 			t.add(line)
 		}
 		log.Log(context.Background(), level, line, "from", "postgres")
 	}
 }
 
-// diskFull is how the system reports a full disk.
-const diskFull = "No space left on device"
+// diskFullMessage is how the system reports a full disk.
+const diskFullMessage = "No space left on device"
 
-// notReady is the prefix of PostgreSQL's error for a client that connects before the server is ready. It is expected
+// notReadyPrefix is the prefix of PostgreSQL's error for a client that connects before the server is ready. It is expected
 // while waitReady polls the server.
-const notReady = "FATAL:  the database system is "
+const notReadyPrefix = "FATAL:  the database system is "
 
 // severity says how to treat a kind of log line.
 type severity struct {
-	level slog.Level
-	keep  bool // keep the line for the error that says why the server ended
+	level      slog.Level
+	keepInTail bool // keep the line for the error that says why the server ended
 }
 
 // severities maps PostgreSQL's log severities to how their lines are logged. ERROR (a failed statement) and FATAL
@@ -173,9 +173,9 @@ var severities = map[string]severity{
 	"INFO":    {level: slog.LevelDebug},
 	"NOTICE":  {level: slog.LevelDebug},
 	"ERROR":   {level: slog.LevelDebug},
-	"FATAL":   {level: slog.LevelDebug, keep: true},
-	"WARNING": {level: slog.LevelWarn, keep: true},
-	"PANIC":   {level: slog.LevelError, keep: true},
+	"FATAL":   {level: slog.LevelDebug, keepInTail: true},
+	"WARNING": {level: slog.LevelWarn, keepInTail: true},
+	"PANIC":   {level: slog.LevelError, keepInTail: true},
 }
 
 // severityOf reads the severity at the beginning of a line. Lines without a severity

@@ -9,7 +9,7 @@ import (
 )
 
 // dieWithParent makes the kernel ask the child to shut down when this process dies.
-func dieWithParent(cmd *exec.Cmd) { cmd.SysProcAttr.Pdeathsig = sigFast }
+func dieWithParent(cmd *exec.Cmd) { cmd.SysProcAttr.Pdeathsig = sigFastShutdown }
 
 // runsIn reports whether a process is a PostgreSQL server that works in a folder.
 func runsIn(pid int, folder string) bool {

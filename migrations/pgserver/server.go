@@ -22,8 +22,8 @@ import (
 	"leat/eventstore/pgsession"
 )
 
-// role names the superuser and the database of the server.
-const role = "leat"
+// superuserName names the superuser and the database of the server.
+const superuserName = "leat"
 
 // Config says where and how a server runs. Only DataDir is required.
 type Config struct {
@@ -50,7 +50,7 @@ type Server struct {
 	closing  chan struct{} // closed by Stop, ends Run
 	stopOnce sync.Once
 	stopErr  error
-	failure  atomic.Pointer[error] // why the server exited; nil while it is running
+	exitErr  atomic.Pointer[error] // why the server exited; nil while it is running
 
 	mu       sync.Mutex // guards the next fields; held while the child is replaced
 	child    *process
@@ -70,20 +70,20 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		cfg.Logger = slog.Default()
 	}
 	s := &Server{cfg: cfg, log: cfg.Logger, closing: make(chan struct{})}
-	if err := s.open(ctx); err != nil {
-		return nil, errors.Join(err, s.release())
+	if err := s.lockAndPrepareDir(ctx); err != nil {
+		return nil, errors.Join(err, s.releaseDirs())
 	}
-	if err := s.startFirst(ctx); err != nil {
+	if err := s.startOnAvailablePort(ctx); err != nil {
 		s.stopChild(context.WithoutCancel(ctx), s.child)
-		return nil, errors.Join(fmt.Errorf("start PostgreSQL %s on %s: %w", s.bin.version, dir, err), s.release())
+		return nil, errors.Join(fmt.Errorf("start PostgreSQL %s on %s: %w", s.bin.version, dir, err), s.releaseDirs())
 	}
 	s.log.Info("started PostgreSQL", "version", s.bin.version, "data", dir, "port", s.port, "pid", s.PID())
 	return s, nil
 }
 
-// open locks the folder, and prepares it for the server.
-func (s *Server) open(ctx context.Context) (err error) {
-	s.cluster, err = locate(s.cfg.DataDir)
+// lockAndPrepareDir locks the folder, and prepares it for the server.
+func (s *Server) lockAndPrepareDir(ctx context.Context) (err error) {
+	s.cluster, err = inspectCluster(s.cfg.DataDir)
 	if err != nil {
 		return err
 	}
@@ -111,13 +111,13 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if err := s.cluster.makeSocketDir(); err != nil {
 		return err
 	}
-	return s.lock.record()
+	return s.lock.writePID()
 }
 
 // reloadCluster reads the folder again, because another process may have made the cluster
 // before this one got the lock.
 func (s *Server) reloadCluster(ctx context.Context) (err error) {
-	now, err := locate(s.cfg.DataDir)
+	now, err := inspectCluster(s.cfg.DataDir)
 	if err != nil {
 		return err
 	}
@@ -128,16 +128,16 @@ func (s *Server) reloadCluster(ctx context.Context) (err error) {
 	return err
 }
 
-// leftoverTimeout is how long a start waits for the remaining processes of a killed server. staleLockMessages are the server's
+// staleProcessTimeout is how long a start waits for the remaining processes of a killed server. staleLockMessages are the server's
 // messages about them: a dead process that is still listed, or backends that still hold shared memory.
-const leftoverTimeout = 30 * time.Second
+const staleProcessTimeout = 30 * time.Second
 
 var staleLockMessages = []string{`lock file "postmaster.pid" already exists`, "pre-existing shared memory block"}
 
-// startFirst uses the last port of the server, or another port if that is in use. It tries
+// startOnAvailablePort uses the last port of the server, or another port if that is in use. It tries
 // several ports: another program may take a free port before the server binds it.
-func (s *Server) startFirst(ctx context.Context) (err error) {
-	deadline := time.Now().Add(leftoverTimeout)
+func (s *Server) startOnAvailablePort(ctx context.Context) (err error) {
+	deadline := time.Now().Add(staleProcessTimeout)
 	waited := false
 	last := s.cluster.lastPort()
 	s.port = last
@@ -167,7 +167,7 @@ func (s *Server) startFirst(ctx context.Context) (err error) {
 				s.log.Warn("waiting until a killed PostgreSQL server has ended", "error", err)
 				waited = true
 			}
-			if !s.pause(ctx, 250*time.Millisecond) {
+			if !s.sleep(ctx, 250*time.Millisecond) {
 				return err
 			}
 		default:
@@ -178,18 +178,18 @@ func (s *Server) startFirst(ctx context.Context) (err error) {
 
 // URL returns the libpq URL of database leat over the private socket. It stays the same
 // when the server restarts, and when another process starts the server again.
-func (s *Server) URL() string { return s.url(role) }
+func (s *Server) URL() string { return s.url(superuserName) }
 
 func (s *Server) url(database string) string {
 	query := url.Values{"host": {s.cluster.socketDir}, "port": {strconv.Itoa(s.port)}}
-	return (&url.URL{Scheme: "postgres", User: url.User(role), Path: "/" + database, RawQuery: query.Encode()}).String()
+	return (&url.URL{Scheme: "postgres", User: url.User(superuserName), Path: "/" + database, RawQuery: query.Encode()}).String()
 }
 
 // TCPURL returns the libpq URL of database leat over the loopback port, with the password.
 // It is for tools that run as another user.
 func (s *Server) TCPURL() string {
 	host := net.JoinHostPort("127.0.0.1", strconv.Itoa(s.port))
-	return (&url.URL{Scheme: "postgres", User: url.UserPassword(role, s.cluster.password), Host: host, Path: "/" + role}).String()
+	return (&url.URL{Scheme: "postgres", User: url.UserPassword(superuserName, s.cluster.password), Host: host, Path: "/" + superuserName}).String()
 }
 
 // DataDir returns the folder of the server.
@@ -219,7 +219,7 @@ func (s *Server) Space() (total, free int64, err error) { return space(s.cfg.Dat
 // startChild starts the server process and waits until it accepts connections. The caller
 // holds mu, or no other goroutine knows s yet.
 func (s *Server) startChild(ctx context.Context) error {
-	child, err := s.cluster.serve(s.bin, s.settings(ctx), s.log)
+	child, err := s.cluster.startPostgres(s.bin, s.settings(ctx), s.log)
 	if err != nil {
 		return err
 	}
@@ -265,7 +265,7 @@ func (s *Server) waitReady(ctx context.Context, child *process) error {
 		case <-s.closing:
 			return ErrStopped
 		case <-child.exited:
-			return child.failure()
+			return child.exitError()
 		case <-time.After(20 * time.Millisecond):
 		}
 		if now := time.Now(); now.After(notice) {
@@ -293,22 +293,22 @@ func (s *Server) createDatabase(ctx context.Context) error {
 		return err
 	}
 	var exists bool
-	err = conn.QueryRow(ctx, `select exists (select from pg_database where datname = $1)`, role).Scan(&exists)
+	err = conn.QueryRow(ctx, `select exists (select from pg_database where datname = $1)`, superuserName).Scan(&exists)
 	if err != nil || exists {
 		return err
 	}
-	_, err = conn.Exec(ctx, "create database "+role)
+	_, err = conn.Exec(ctx, "create database "+superuserName)
 	return err
 }
 
-// release unlocks the folder, and removes the socket folder.
-func (s *Server) release() error {
+// releaseDirs unlocks the folder, and removes the socket folder.
+func (s *Server) releaseDirs() error {
 	var errs []error
 	if s.cluster.socketDir != "" {
 		errs = append(errs, os.RemoveAll(s.cluster.socketDir))
 	}
-	if s.cluster.handle != nil {
-		errs = append(errs, s.cluster.handle.Close())
+	if s.cluster.dirHandle != nil {
+		errs = append(errs, s.cluster.dirHandle.Close())
 	}
 	if s.lock != nil {
 		errs = append(errs, s.lock.release())

@@ -14,9 +14,9 @@ include 'leat.conf'
 
 `
 
-// probedSetting returns the one setting that initdb determines by probing the system, since not every container has a usable
+// sharedMemorySetting returns the one setting that initdb determines by probing the system, since not every container has a usable
 // /dev/shm.
-func probedSetting(conf string) string {
+func sharedMemorySetting(conf string) string {
 	for line := range strings.Lines(conf) {
 		if strings.HasPrefix(line, "dynamic_shared_memory_type") {
 			return line
@@ -25,9 +25,9 @@ func probedSetting(conf string) string {
 	return ""
 }
 
-// defaults returns the settings for a broker on a small machine that runs other programs too. On a
+// defaultConf returns the settings for a broker on a small machine that runs other programs too. On a
 // small disk, the write-ahead log takes at most a twentieth of the disk, as far as PostgreSQL can help it.
-func defaults(disk int64) string {
+func defaultConf(disk int64) string {
 	wal := int64(2048)
 	if disk > 0 {
 		wal = min(wal, max(disk>>20/20, 64))

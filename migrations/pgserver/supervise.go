@@ -22,8 +22,8 @@ const (
 
 	// Time for a fast shutdown, before it becomes an immediate one. A fast shutdown writes
 	// a checkpoint, which takes long on a slow disk.
-	fastStop      = time.Minute
-	immediateStop = 5 * time.Second
+	fastShutdownTimeout      = time.Minute
+	immediateShutdownTimeout = 5 * time.Second
 )
 
 // ErrStopped is the error of operations on a stopped server.
@@ -35,7 +35,7 @@ var ErrStopped = errors.New("the PostgreSQL server was stopped")
 func (s *Server) Run(ctx context.Context) error {
 	backoff := minBackoff
 	for {
-		child := s.current()
+		child := s.currentChild()
 		select {
 		case <-ctx.Done():
 			return nil
@@ -46,10 +46,10 @@ func (s *Server) Run(ctx context.Context) error {
 		if time.Since(child.started) > stableAfter {
 			backoff = minBackoff
 		}
-		failure := child.failure()
-		s.failure.Store(&failure)
+		failure := child.exitError()
+		s.exitErr.Store(&failure)
 		s.log.Error("PostgreSQL ended, starting it again", "error", failure, "in", backoff, "restarts", s.Restarts())
-		if !s.pause(ctx, backoff) {
+		if !s.sleep(ctx, backoff) {
 			return nil
 		}
 		backoff = supervise.Backoff{Min: minBackoff, Max: maxBackoff}.Next(backoff)
@@ -57,13 +57,13 @@ func (s *Server) Run(ctx context.Context) error {
 			s.log.Error("restart of PostgreSQL failed", "error", err)
 			continue
 		}
-		s.failure.Store(nil)
+		s.exitErr.Store(nil)
 	}
 }
 
 // Failure returns why the server exited, until Run has restarted it. It returns nil while the server is running.
 func (s *Server) Failure() error {
-	if failure := s.failure.Load(); failure != nil {
+	if failure := s.exitErr.Load(); failure != nil {
 		return *failure
 	}
 	return nil
@@ -71,7 +71,7 @@ func (s *Server) Failure() error {
 
 // Restart stops the server cleanly, if it runs, and starts it again.
 func (s *Server) Restart(ctx context.Context) error {
-	child := s.current()
+	child := s.currentChild()
 	s.stopChild(ctx, child)
 	return s.restartChild(ctx, child)
 }
@@ -104,8 +104,8 @@ func (s *Server) Stop(ctx context.Context) error {
 	s.stopOnce.Do(func() {
 		close(s.closing)
 		// Closing s.closing also ends startChild, which holds mu while it waits for the server.
-		s.stopChild(ctx, s.current())
-		s.stopErr = s.release()
+		s.stopChild(ctx, s.currentChild())
+		s.stopErr = s.releaseDirs()
 		s.log.Info("stopped PostgreSQL", "data", s.cfg.DataDir)
 	})
 	return s.stopErr
@@ -114,12 +114,12 @@ func (s *Server) Stop(ctx context.Context) error {
 // Kill kills all processes of the server at once, like a crash. It is for tests. Run or
 // Restart starts the server again.
 func (s *Server) Kill() {
-	child := s.current()
+	child := s.currentChild()
 	child.killAll()
 	<-child.exited
 }
 
-func (s *Server) current() *process {
+func (s *Server) currentChild() *process {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.child
@@ -131,26 +131,26 @@ func (s *Server) stopChild(ctx context.Context, child *process) {
 	if child == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, fastStop)
+	ctx, cancel := context.WithTimeout(ctx, fastShutdownTimeout)
 	defer cancel()
-	child.signal(sigFast)
+	child.signal(sigFastShutdown)
 	select {
 	case <-child.exited:
 		return
 	case <-ctx.Done():
 	}
 	s.log.Warn("PostgreSQL does not stop, ending it at once", "pid", child.pid())
-	child.signal(sigImmediate)
+	child.signal(sigImmediateShutdown)
 	select {
 	case <-child.exited:
-	case <-time.After(immediateStop):
+	case <-time.After(immediateShutdownTimeout):
 		child.killAll()
 		<-child.exited
 	}
 }
 
-// pause sleeps, and returns false if it was interrupted.
-func (s *Server) pause(ctx context.Context, d time.Duration) bool {
+// sleep sleeps, and returns false if it was interrupted.
+func (s *Server) sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 		return false
@@ -164,28 +164,28 @@ func (s *Server) pause(ctx context.Context, d time.Duration) bool {
 // stopOrphan stops a server of this folder whose owner has died. This process holds the
 // lock of the folder, so no other process needs that server.
 func (s *Server) stopOrphan(ctx context.Context) error {
-	pid := s.cluster.orphan()
+	pid := s.cluster.orphanPID()
 	if pid == 0 {
 		return nil
 	}
 	s.log.Warn("a PostgreSQL server of a dead owner still runs on the folder, stopping it", "pid", pid)
-	deadline := time.Now().Add(fastStop)
-	for signal := sigFast; s.cluster.orphan() == pid; {
+	deadline := time.Now().Add(fastShutdownTimeout)
+	for signal := sigFastShutdown; s.cluster.orphanPID() == pid; {
 		if err := signalPID(pid, signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
 			return fmt.Errorf("stop the server with pid %d, left by a dead owner: %w", pid, err)
 		}
 		if time.Now().After(deadline) {
-			signal = sigImmediate
+			signal = sigImmediateShutdown
 		}
-		if !s.pause(ctx, 100*time.Millisecond) {
+		if !s.sleep(ctx, 100*time.Millisecond) {
 			return ctx.Err()
 		}
 	}
 	return nil
 }
 
-// orphan returns the pid of a server that runs on the folder, or 0 if there is none.
-func (c *cluster) orphan() int {
+// orphanPID returns the pid of a server that runs on the folder, or 0 if there is none.
+func (c *cluster) orphanPID() int {
 	text, err := os.ReadFile(filepath.Join(c.pgdata, "postmaster.pid"))
 	if err != nil {
 		return 0
