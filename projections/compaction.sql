@@ -141,7 +141,7 @@ begin
         where j.low < begins
         group by j.low
         having 10 * sum(j.bytes) filter (where not j.kept) >= sum(j.bytes)
-    ), mergeable as ( -- small neighbours are copied too, so that the caller can merge them (mergeEvents)
+    ), mergeable as ( -- small neighbours are copied too, so that the caller can merge them (minEventsPerPartition)
         select s.low
         from (
             select s.low, s.small and (lag(s.small) over w or lead(s.small) over w) as merges

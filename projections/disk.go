@@ -27,14 +27,14 @@ func (v *Views) RefusePublishes(ctx context.Context, span time.Duration) error {
 	return nil
 }
 
-const refusesPublishesSQL = `-- projections.refusesPublishes
+const isRefusingPublishesSQL = `-- projections.refusesPublishes
 select coalesce(bool_or(v.low_until > clock_timestamp()), false)
 from leat.views_alive v`
 
 // RefusesPublishes reports whether publishes are refused with disk_low now. Any broker may have seen
 // that the disk is almost full.
 func (v *Views) RefusesPublishes(ctx context.Context) (low bool, err error) {
-	if err := v.pool.QueryRow(ctx, refusesPublishesSQL).Scan(&low); err != nil {
+	if err := v.pool.QueryRow(ctx, isRefusingPublishesSQL).Scan(&low); err != nil {
 		return false, fmt.Errorf("ask whether publishes are refused: %w", eventstore.FromPg(err))
 	}
 	return low, nil

@@ -13,15 +13,15 @@ import (
 const indexKeysSQL = `-- projections.indexKeys
 select leat_core.index_keys() or leat_core.find_wide_runs()`
 
-// indexSteps limits one call of IndexKeys to a few seconds, so that a backfill pauses regularly.
-const indexSteps = 64
+// maxIndexStepsPerCall limits one call of IndexKeys to a few seconds, so that a backfill pauses regularly.
+const maxIndexStepsPerCall = 64
 
 // IndexKeys adds committed events that no open transaction can precede to the key index, up to 4 million of them, and
 // removes those that retention has dropped. Call it every second. It returns at once while another broker does this, or
 // an erasure is changing the log.
 func (v *Views) IndexKeys(ctx context.Context) error {
 	more := true
-	for step := 0; more && step < indexSteps; step++ {
+	for step := 0; more && step < maxIndexStepsPerCall; step++ {
 		if err := v.pool.QueryRow(ctx, indexKeysSQL).Scan(&more); err != nil {
 			return fmt.Errorf("update the key index: %w", err)
 		}
@@ -29,32 +29,32 @@ func (v *Views) IndexKeys(ctx context.Context) error {
 	return nil
 }
 
-// wrongSpan is a range of log positions for which the key index differs from the log.
-type wrongSpan struct {
+// keyIndexMismatch is a range of log positions for which the key index differs from the log.
+type keyIndexMismatch struct {
 	Low       eventstore.Position
 	Log, View json.RawMessage
 }
 
 const (
 	// Lock before taking the snapshot, because a snapshot alone does not stop retention from dropping partitions.
-	holdLogSQL = `-- projections.holdLog
+	lockLogSQL = `-- projections.holdLog
 lock table only leat.events in access share mode`
 
-	wrongSpansSQL = `-- projections.wrongSpans
+	keyIndexMismatchesSQL = `-- projections.wrongSpans
 select w.low, w.log, w.view from leat_core.verify_key_index() w limit $1`
 
-	discardSpansSQL = `-- projections.discardSpans
+	discardKeyIndexSpansSQL = `-- projections.discardSpans
 select leat_core.discard_key_spans($1)`
 )
 
-// wrongSpans returns the first parts of the key index that differ from the log.
-func (v *Views) wrongSpans(ctx context.Context, limit int) (wrong []wrongSpan, err error) {
+// keyIndexMismatches returns the first parts of the key index that differ from the log.
+func (v *Views) keyIndexMismatches(ctx context.Context, limit int) (wrong []keyIndexMismatch, err error) {
 	err = pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, holdLogSQL); err != nil {
+		if _, err := tx.Exec(ctx, lockLogSQL); err != nil {
 			return err
 		}
-		rows, _ := tx.Query(ctx, wrongSpansSQL, limit)
-		wrong, err = pgx.CollectRows(rows, pgx.RowToStructByPos[wrongSpan])
+		rows, _ := tx.Query(ctx, keyIndexMismatchesSQL, limit)
+		wrong, err = pgx.CollectRows(rows, pgx.RowToStructByPos[keyIndexMismatch])
 		return err
 	})
 	if err != nil {
@@ -66,7 +66,7 @@ func (v *Views) wrongSpans(ctx context.Context, limit int) (wrong []wrongSpan, e
 // repairKeyIndex discards the index from its first wrong range of positions on. Searches scan that part until IndexKeys
 // has caught up.
 func (v *Views) repairKeyIndex(ctx context.Context) error {
-	wrong, err := v.wrongSpans(ctx, 1)
+	wrong, err := v.keyIndexMismatches(ctx, 1)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (v *Views) repairKeyIndex(ctx context.Context) error {
 		low = &wrong[0].Low
 		v.logger.Warn("the key index differs from the log, and is built anew", "view", string(wrong[0].View))
 	}
-	if _, err := v.pool.Exec(ctx, discardSpansSQL, low); err != nil {
+	if _, err := v.pool.Exec(ctx, discardKeyIndexSpansSQL, low); err != nil {
 		return fmt.Errorf("repair the key index: %w", err)
 	}
 	return nil

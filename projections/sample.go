@@ -13,7 +13,7 @@ type Sample struct {
 	Different eventstore.MessageID // a message whose view differs from the log, or 0
 }
 
-const sampleSQL = `-- projections.sample
+const verifySampleSQL = `-- projections.sample
 select count(distinct s.message_id), coalesce(min(s.message_id) filter (where not s.agrees), 0)
 from leat_core.sample_views() s`
 
@@ -21,7 +21,7 @@ from leat_core.sample_views() s`
 // costs the same with any backlog and any log. It leaves out the messages of closed partitions, and all other read
 // models. Only to confirm that a message is missing does it read all of leat.queue_runs.
 func (v *Views) Sample(ctx context.Context) (s Sample, err error) {
-	if err := v.pool.QueryRow(ctx, sampleSQL).Scan(&s.Messages, &s.Different); err != nil {
+	if err := v.pool.QueryRow(ctx, verifySampleSQL).Scan(&s.Messages, &s.Different); err != nil {
 		return s, fmt.Errorf("sample queue views: %w", err)
 	}
 	return s, nil

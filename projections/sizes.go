@@ -13,15 +13,15 @@ import (
 // recountInterval is how often all queues are recounted. This catches SQL callers whose snapshot predates a queue's limit.
 const recountInterval = 24 * time.Hour
 
-// sizeChecks remembers which queues need no recount. A size goes wrong only through a transaction that is
+// recountProgress remembers which queues need no recount. A size goes wrong only through a transaction that is
 // open while its queue gets a limit. So a queue is recounted until those transactions have ended.
-type sizeChecks struct {
+type recountProgress struct {
 	mu              sync.Mutex
 	lastFullRecount time.Time // when all queues were last recounted
 	// Log positions that track the recounts. Channel changes up to recountedTo need no further recount. nextRecountedTo is its next
-	// value, which takes effect after a recount that started once all transactions writing positions up to lastAssigned had
+	// value, which takes effect after a recount that started once all transactions writing positions up to lastAssignedPosition had
 	// ended.
-	recountedTo, nextRecountedTo, lastAssigned eventstore.Position
+	recountedTo, nextRecountedTo, lastAssignedPosition eventstore.Position
 }
 
 const (
@@ -39,9 +39,9 @@ from (
     union
     select e.channel_id from limited l, leat_core.rare_events('{channel.altered}', l.ids, $1) e where $1 is not null and l.ids <> '{}'
 ) q`
-	// holdSizesSQL tries to take the append lock of each queue with several rows in leat.queue_sizes, and returns the
+	// lockQueuesToMergeSQL tries to take the append lock of each queue with several rows in leat.queue_sizes, and returns the
 	// queues that it locked. This keeps publishers out, so the next statement sees all rows to merge.
-	holdSizesSQL = `-- projections.holdSizes
+	lockQueuesToMergeSQL = `-- projections.holdSizes
 select s.channel_id
 from (select s.channel_id from leat.queue_sizes s group by 1 having count(*) > 1 offset 0) s
 where leat_core.try_append_lock(leat_core.append_lock(s.channel_id, ''))`
@@ -53,7 +53,7 @@ from unnest($1::integer[]) q (id)`
 // MendSizes corrects the recorded sizes of queues with a limit, and merges each queue's delta rows in leat.queue_sizes,
 // as a publish would. The first call recounts all such queues, and later calls those whose policy has changed recently.
 func (v *Views) MendSizes(ctx context.Context) error {
-	c := &v.sizes
+	c := &v.recountProgress
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var (
@@ -71,7 +71,7 @@ func (v *Views) MendSizes(ctx context.Context) error {
 		if _, err := tx.Exec(ctx, recountSizesSQL, after); err != nil {
 			return err
 		}
-		rows, _ := tx.Query(ctx, holdSizesSQL)
+		rows, _ := tx.Query(ctx, lockQueuesToMergeSQL)
 		queues, err := pgx.CollectRows(rows, pgx.RowTo[int32])
 		if err == nil && len(queues) > 0 {
 			_, err = tx.Exec(ctx, mergeSizesSQL, queues)
@@ -84,8 +84,8 @@ func (v *Views) MendSizes(ctx context.Context) error {
 	if after == nil {
 		c.lastFullRecount = time.Now()
 	}
-	if settled >= c.lastAssigned {
-		c.recountedTo, c.nextRecountedTo, c.lastAssigned = c.nextRecountedTo, settled, drawn
+	if settled >= c.lastAssignedPosition {
+		c.recountedTo, c.nextRecountedTo, c.lastAssignedPosition = c.nextRecountedTo, settled, drawn
 	}
 	return nil
 }

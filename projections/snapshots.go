@@ -19,15 +19,15 @@ select leat_core.take_snapshot() is not null`
 )
 
 // snapshotLag is the part of the log that has no snapshot yet.
-type snapshotLag struct{ settled, last eventstore.Position }
+type snapshotLag struct{ settled, lastSnapshot eventstore.Position }
 
 // Snapshot takes the view snapshots that are due, from which point-in-time queries start. Each is a short transaction,
 // and many brokers may share the work. It starts no new snapshot after the time limit; 0 means no limit. Call it every
 // few seconds.
 func (v *Views) Snapshot(ctx context.Context, limit time.Duration) error {
 	var lag snapshotLag
-	err := v.pool.QueryRow(ctx, snapshotLagSQL).Scan(&lag.settled, &lag.last)
-	if idle := v.idleAt.Load(); idle != nil && *idle == lag { // nothing has changed, so do not reread the events since the last snapshot
+	err := v.pool.QueryRow(ctx, snapshotLagSQL).Scan(&lag.settled, &lag.lastSnapshot)
+	if idle := v.lastIdleSnapshotLag.Load(); idle != nil && *idle == lag { // nothing has changed, so do not reread the events since the last snapshot
 		return nil
 	}
 	more := true
@@ -38,7 +38,7 @@ func (v *Views) Snapshot(ctx context.Context, limit time.Duration) error {
 		return fmt.Errorf("take a view snapshot: %w", err)
 	}
 	if !more {
-		v.idleAt.Store(&lag)
+		v.lastIdleSnapshotLag.Store(&lag)
 	}
 	return nil
 }
@@ -59,7 +59,7 @@ limit $1`
 
 // verifySnapshots returns the differences of the oldest wrong snapshot, or else those of the checkpoint.
 func (v *Views) verifySnapshots(ctx context.Context, limit int) (differences []Difference, err error) {
-	err = v.holdLog(ctx, func(tx pgx.Tx) error {
+	err = v.withLogLocked(ctx, func(tx pgx.Tx) error {
 		rows, err := tx.Query(ctx, verifySnapshotsSQL, limit)
 		if err == nil {
 			differences, err = pgx.CollectRows(rows, pgx.RowToStructByPos[Difference])
@@ -72,9 +72,9 @@ func (v *Views) verifySnapshots(ctx context.Context, limit int) (differences []D
 	return differences, nil
 }
 
-// holdLog calls run in a transaction that locks the log, so that retention cannot replace partitions while view
+// withLogLocked calls run in a transaction that locks the log, so that retention cannot replace partitions while view
 // snapshots are compared with it. An MVCC snapshot alone would not prevent that.
-func (v *Views) holdLog(ctx context.Context, run func(pgx.Tx) error) error {
+func (v *Views) withLogLocked(ctx context.Context, run func(pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "lock table only leat.events in access share mode"); err != nil {
 			return err
@@ -84,7 +84,7 @@ func (v *Views) holdLog(ctx context.Context, run func(pgx.Tx) error) error {
 }
 
 const (
-	wrongSnapshotSQL = `-- projections.wrongSnapshot
+	firstInvalidSnapshotSQL = `-- projections.wrongSnapshot
 select d.snapshot from leat_core.verify_snapshots() d limit 1`
 	dropSnapshotsSQL = `-- projections.dropSnapshots
 select leat_core.drop_snapshots($1)`
@@ -100,7 +100,7 @@ delete from leat.checkpoint_runs r where r.checkpoint = (table wrong)`
 func (v *Views) repairSnapshots(ctx context.Context) error {
 	for _, all := range []bool{false, true} {
 		var first eventstore.Position
-		err := v.holdLog(ctx, func(tx pgx.Tx) error { return tx.QueryRow(ctx, wrongSnapshotSQL).Scan(&first) })
+		err := v.withLogLocked(ctx, func(tx pgx.Tx) error { return tx.QueryRow(ctx, firstInvalidSnapshotSQL).Scan(&first) })
 		if errors.Is(err, pgx.ErrNoRows) {
 			break
 		} else if err != nil {
@@ -113,12 +113,12 @@ func (v *Views) repairSnapshots(ctx context.Context) error {
 		if _, err := v.pool.Exec(ctx, dropSnapshotsSQL, first); err != nil {
 			return err
 		}
-		v.idleAt.Store(nil)
+		v.lastIdleSnapshotLag.Store(nil)
 		if err := v.Snapshot(ctx, 0); err != nil {
 			return err
 		}
 	}
-	return v.holdLog(ctx, func(tx pgx.Tx) error {
+	return v.withLogLocked(ctx, func(tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, dropCheckpointSQL)
 		return err
 	})

@@ -16,15 +16,15 @@ import (
 	"leat/projections/async"
 )
 
-// defaultWait is how long a rebuild waits for open transactions that use the views.
-const defaultWait = 5 * time.Second
+// defaultRebuildWait is how long a rebuild waits for open transactions that use the views.
+const defaultRebuildWait = 5 * time.Second
 
 // Views maintains the queue views of one database, and rebuilds them from the log if they are lost.
 type Views struct {
-	pool   *pgxpool.Pool
-	logger *slog.Logger
-	sizes  sizeChecks
-	idleAt atomic.Pointer[snapshotLag] // the state at which Snapshot last found nothing to do
+	pool                *pgxpool.Pool
+	logger              *slog.Logger
+	recountProgress     recountProgress
+	lastIdleSnapshotLag atomic.Pointer[snapshotLag] // the state at which Snapshot last found nothing to do
 }
 
 // New makes Views for the pool's database. The pool may go through a transaction pooler.
@@ -42,7 +42,7 @@ type Difference struct {
 	View      json.RawMessage
 }
 
-const aliveSQL = `-- projections.alive
+const viewsIntactSQL = `-- projections.alive
 select exists (select from leat.views_alive)`
 
 // Alive reports whether the views are complete. During a rebuild they are not.
@@ -50,7 +50,7 @@ func (v *Views) Alive(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the connection may hang without an error
 	defer cancel()
 	var alive bool
-	err := v.pool.QueryRow(ctx, aliveSQL).Scan(&alive)
+	err := v.pool.QueryRow(ctx, viewsIntactSQL).Scan(&alive)
 	return alive, err
 }
 
@@ -91,7 +91,7 @@ func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]D
 	if err != nil {
 		return nil, err
 	}
-	spans, err := v.wrongSpans(ctx, limit-len(differences))
+	spans, err := v.keyIndexMismatches(ctx, limit-len(differences))
 	for _, s := range spans {
 		differences = append(differences, Difference{Log: s.Log, View: s.View})
 	}
@@ -99,7 +99,7 @@ func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]D
 }
 
 const (
-	wrongStreamsSQL = `-- projections.wrongStreams
+	countStreamMismatchesSQL = `-- projections.wrongStreams
 select count(*)
 from leat_core.verify_streams()`
 	// These locks block publishes to streams, and offset commits of replication points.
@@ -150,11 +150,11 @@ select leat_core.rebuild_keys()`
 select leat_core.rebuild_dedup()`
 	checkCheckpointSQL = `-- projections.checkCheckpoint
 select leat_core.drop_wrong_checkpoint()`
-	markLostSQL = `-- projections.markLost
+	markViewsLostSQL = `-- projections.markLost
 select leat_core.lose_views()`
 	rebuildSQL = `-- projections.rebuild
 select leat_core.rebuild_views()`
-	heldSQL = `-- projections.held
+	countQueuedMessagesSQL = `-- projections.held
 select coalesce(sum(cardinality(r.ids)), 0)
 from leat.queue_runs r`
 )
@@ -168,7 +168,7 @@ from leat.queue_runs r`
 // waits during that time. After wait, which is 5 seconds by default, the error names the
 // session.
 func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) {
-	wait = cmp.Or(wait, defaultWait)
+	wait = cmp.Or(wait, defaultRebuildWait)
 	if err := v.restoreCatalog(ctx, wait); err != nil {
 		return 0, fmt.Errorf("restore the catalog: %w", err)
 	}
@@ -210,14 +210,14 @@ var streamTables = []string{"leat.points", "leat.point_cursors", "leat.streams",
 // transactions only if a repair is needed.
 func (v *Views) restoreStreams(ctx context.Context, wait time.Duration) error {
 	var wrong int64
-	if err := v.pool.QueryRow(ctx, wrongStreamsSQL).Scan(&wrong); err != nil || wrong == 0 {
+	if err := v.pool.QueryRow(ctx, countStreamMismatchesSQL).Scan(&wrong); err != nil || wrong == 0 {
 		return err
 	}
 	return eventstore.Exclusive(ctx, v.pool, wait, streamTables, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, lockStreamsSQL); err != nil {
 			return err
 		}
-		if err := tx.QueryRow(ctx, wrongStreamsSQL).Scan(&wrong); err != nil || wrong == 0 {
+		if err := tx.QueryRow(ctx, countStreamMismatchesSQL).Scan(&wrong); err != nil || wrong == 0 {
 			return err
 		}
 		v.logger.Warn("streams, replication points or republishes differ from the log, and are restored", "differences", wrong)
@@ -235,7 +235,7 @@ var viewTables = []string{"leat.views_alive", "leat.queue_runs", "leat.lanes", "
 
 func (v *Views) markLost(ctx context.Context, wait time.Duration) error {
 	return eventstore.Exclusive(ctx, v.pool, wait, viewTables, func(tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, markLostSQL)
+		_, err := tx.Exec(ctx, markViewsLostSQL)
 		return err
 	})
 }
@@ -249,12 +249,12 @@ func (v *Views) restore(ctx context.Context) (int64, error) {
 			return err
 		}
 		var alive bool
-		if err := tx.QueryRow(ctx, aliveSQL).Scan(&alive); err != nil {
+		if err := tx.QueryRow(ctx, viewsIntactSQL).Scan(&alive); err != nil {
 			return err
 		}
 		sql := rebuildSQL
 		if alive {
-			sql = heldSQL
+			sql = countQueuedMessagesSQL
 		}
 		return tx.QueryRow(ctx, sql).Scan(&messages)
 	})
@@ -277,14 +277,14 @@ func (v *Views) Checkpoint(ctx context.Context) (*eventstore.Position, error) {
 	return position, nil
 }
 
-const gapsSQL = `-- projections.gaps
+const logGapsSQL = `-- projections.gaps
 select coalesce(string_agg(format('%s to %s', g.low, g.high), ', '), '')
 from leat.log_gaps g`
 
-// gaps logs an error if the log has lost events, from which views cannot be rebuilt.
-func (v *Views) gaps(ctx context.Context) error {
+// reportLogGaps logs an error if the log has lost events, from which views cannot be rebuilt.
+func (v *Views) reportLogGaps(ctx context.Context) error {
 	var gaps string
-	err := v.pool.QueryRow(ctx, gapsSQL).Scan(&gaps)
+	err := v.pool.QueryRow(ctx, logGapsSQL).Scan(&gaps)
 	if err == nil && gaps != "" {
 		v.logger.Error("partitions of the log were dropped by hand: their messages are lost, unless a checkpoint has them", "positions", gaps)
 	}
@@ -305,13 +305,13 @@ func (v *Views) Keep(ctx context.Context) error {
 		return err
 	}
 	v.logger.Info("queue views rebuilt", "messages", messages, "took", time.Since(began).Round(time.Millisecond))
-	return v.gaps(ctx)
+	return v.reportLogGaps(ctx)
 }
 
 const (
-	// wrongCatalogSQL reports whether the catalog needs a rebuild, and lists its tables. One without channels always
+	// catalogNeedsRebuildSQL reports whether the catalog needs a rebuild, and lists its tables. One without channels always
 	// does, because it may have been recreated, and its sequences must then be restored.
-	wrongCatalogSQL = `-- projections.wrongCatalog
+	catalogNeedsRebuildSQL = `-- projections.wrongCatalog
 select not exists (select from leat.channels) or exists (select from leat_core.verify_catalog()),
        array(select 'leat.' || t.name from leat_core.catalog_tables() t)`
 	rebuildCatalogSQL = `-- projections.rebuildCatalog
@@ -326,7 +326,7 @@ func (v *Views) restoreCatalog(ctx context.Context, wait time.Duration) error {
 		tables []string
 		rows   int64
 	)
-	if err := v.pool.QueryRow(ctx, wrongCatalogSQL).Scan(&wrong, &tables); err != nil || !wrong {
+	if err := v.pool.QueryRow(ctx, catalogNeedsRebuildSQL).Scan(&wrong, &tables); err != nil || !wrong {
 		return err
 	}
 	err := eventstore.Exclusive(ctx, v.pool, wait, tables, func(tx pgx.Tx) error {

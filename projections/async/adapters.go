@@ -17,38 +17,38 @@ import (
 // itself.
 type batch struct {
 	after, upTo, settled eventstore.Position
-	targets              []*target
+	targets              []*targetProjection
 }
 
-// target is a projection generation to which a batch is applied.
-type target struct {
+// targetProjection is a projection generation to which a batch is applied.
+type targetProjection struct {
 	Projection
 	generation int
 	appliedTo  eventstore.Position // the last log position that this generation of the projection has applied
 	applyErr   error               // the error from the first event after position done
 }
 
-// outcome is what the runner learns from one transaction of the subscriber.
-type outcome struct {
-	fetched        bool   // the query that chooses the next batch (nextSQL) has returned its row
-	batch          *batch // nil: there is nothing to do
-	more           bool   // there is more to do after the batch
-	hasRetiredRows bool   // replaced generations of a projection still have rows to delete
-	problem        error
+// batchOutcome is what the runner learns from one transaction of the subscriber.
+type batchOutcome struct {
+	batchQueryReturned bool   // the query that chooses the next batch (nextBatchSQL) has returned its row
+	batch              *batch // nil: there is nothing to do
+	hasMoreWork        bool   // there is more to do after the batch
+	hasRetiredRows     bool   // replaced generations of a projection still have rows to delete
+	firstErr           error
 }
 
-// fail keeps the first error.
-func (l *outcome) fail(err error) {
-	if l.problem == nil {
-		l.problem = err
+// recordError keeps the first error.
+func (l *batchOutcome) recordError(err error) {
+	if l.firstErr == nil {
+		l.firstErr = err
 	}
 }
 
-// schema tells the subscriber how to read the log. Its query always returns a row, so a missing row means that the
+// schemaAdapter tells the subscriber how to read the log. Its query always returns a row, so a missing row means that the
 // query failed.
-type schema struct{ runner *runner }
+type schemaAdapter struct{ runner *runner }
 
-// nextSQL chooses the next batch for the projection generations in one state (live or building), and locks their rows.
+// nextBatchSQL chooses the next batch for the projection generations in one state (live or building), and locks their rows.
 // So only one broker at a time handles a generation, and commands such as Stop wait for the end of the batch.
 // Generations at the same position share a batch. If they are at different positions, the batch is for the generation
 // that has waited longest.
@@ -56,7 +56,7 @@ type schema struct{ runner *runner }
 // It returns no generations if there are no new events, another transaction is handling a batch, or they are all
 // stopped or failed. The events must be read by a later statement, because this one's snapshot may miss some below the
 // settled position (up to which all writers have finished).
-const nextSQL = `-- async.next
+const nextBatchSQL = `-- async.next
 with settled as materialized (
     select leat_core.settled_position() as position
     where exists (select from leat.projections p where p.state = $3 and p.name = any ($1)) -- skip if no projection is in this state, as is usual for the state building
@@ -95,55 +95,55 @@ left join lateral (
 ) e on true`
 
 // SelectQuery locks the checkpoints, and chooses the range after them.
-func (s schema) SelectQuery(wsql.SelectQueryParams) (wsql.Query, error) {
+func (s schemaAdapter) SelectQuery(wsql.SelectQueryParams) (wsql.Query, error) {
 	r := s.runner
 	names, versions := make([]string, len(r.Projections)), make([]int, len(r.Projections))
 	for i, p := range r.Projections {
 		names[i], versions[i] = p.Name(), p.Version()
 	}
-	return wsql.Query{Query: nextSQL, Args: []any{names, versions, r.state, r.size}}, nil
+	return wsql.Query{Query: nextBatchSQL, Args: []any{names, versions, r.generationState, r.batchSize}}, nil
 }
 
 // UnmarshalMessage makes a message from the batch.
-func (s schema) UnmarshalMessage(params wsql.UnmarshalMessageParams) (wsql.Row, error) {
+func (s schemaAdapter) UnmarshalMessage(params wsql.UnmarshalMessageParams) (wsql.Row, error) {
 	var (
 		l, b        = s.runner.outcome, &batch{}
 		names       []string
 		generations []int
 	)
-	if err := params.Row.Scan(&b.after, &b.upTo, &b.settled, &names, &generations, &l.more, &l.hasRetiredRows); err != nil {
+	if err := params.Row.Scan(&b.after, &b.upTo, &b.settled, &names, &generations, &l.hasMoreWork, &l.hasRetiredRows); err != nil {
 		return wsql.Row{}, fmt.Errorf("read batch: %w", err)
 	}
-	l.fetched = true
+	l.batchQueryReturned = true
 	if len(names) == 0 {
 		return wsql.Row{}, sql.ErrNoRows // watermill-sql expects this error if there is nothing to do
 	}
 	for i, name := range names {
-		b.targets = append(b.targets, &target{Projection: find(s.runner.Projections, name), generation: generations[i], appliedTo: b.after})
+		b.targets = append(b.targets, &targetProjection{Projection: find(s.runner.Projections, name), generation: generations[i], appliedTo: b.after})
 	}
 	l.batch = b
-	id := fmt.Sprintf("%s-%d-%d", s.runner.state, b.after, b.upTo)
+	id := fmt.Sprintf("%s-%d-%d", s.runner.generationState, b.after, b.upTo)
 	return wsql.Row{Offset: int64(b.upTo), UUID: []byte(id), Msg: message.NewMessage(id, nil)}, nil
 }
 
 // SubscribeIsolationLevel is not used: beginner.BeginTx sets the level.
-func (s schema) SubscribeIsolationLevel() sql.IsolationLevel { return sql.LevelReadCommitted }
+func (s schemaAdapter) SubscribeIsolationLevel() sql.IsolationLevel { return sql.LevelReadCommitted }
 
 // SchemaInitializingQueries returns none, because migrations make the tables.
-func (s schema) SchemaInitializingQueries(wsql.SchemaInitializingQueriesParams) ([]wsql.Query, error) {
+func (s schemaAdapter) SchemaInitializingQueries(wsql.SchemaInitializingQueriesParams) ([]wsql.Query, error) {
 	return nil, nil
 }
 
 // InsertQuery returns an error, because only commands write the log.
-func (s schema) InsertQuery(wsql.InsertQueryParams) (wsql.Query, error) {
+func (s schemaAdapter) InsertQuery(wsql.InsertQueryParams) (wsql.Query, error) {
 	return wsql.Query{}, errors.New("projections only read the log")
 }
 
-// offsets is the watermill-sql offsets adapter. It saves each projection's log position (checkpoint) in
+// offsetsAdapter is the watermill-sql offsets adapter. It saves each projection's log position (checkpoint) in
 // leat.projections.
-type offsets struct{ runner *runner }
+type offsetsAdapter struct{ runner *runner }
 
-const moveSQL = `-- async.move
+const advanceCheckpointsSQL = `-- async.move
 update leat.projections p
 set position = u.done,
     moved_at = clock_timestamp()
@@ -153,12 +153,12 @@ where p.name = u.name
   and p.position <= u.done`
 
 // AckMessageQuery moves the checkpoints to the positions that the handler has reached.
-func (o offsets) AckMessageQuery(wsql.AckMessageQueryParams) (wsql.Query, error) {
-	return wsql.Query{Query: moveSQL, Args: o.runner.outcome.batch.checkpoints()}, nil
+func (o offsetsAdapter) AckMessageQuery(wsql.AckMessageQueryParams) (wsql.Query, error) {
+	return wsql.Query{Query: advanceCheckpointsSQL, Args: o.runner.outcome.batch.checkpointArgs()}, nil
 }
 
-// checkpoints returns each projection's name, generation and new position, as arguments for moveSQL, which saves them.
-func (b *batch) checkpoints() []any {
+// checkpointArgs returns each projection's name, generation and new position, as arguments for advanceCheckpointsSQL, which saves them.
+func (b *batch) checkpointArgs() []any {
 	var (
 		names       []string
 		generations []int
@@ -171,21 +171,21 @@ func (b *batch) checkpoints() []any {
 }
 
 // ConsumedMessageQuery returns no query.
-func (o offsets) ConsumedMessageQuery(wsql.ConsumedMessageQueryParams) (wsql.Query, error) {
+func (o offsetsAdapter) ConsumedMessageQuery(wsql.ConsumedMessageQueryParams) (wsql.Query, error) {
 	return wsql.Query{}, nil
 }
 
 // NextOffsetQuery returns no query, because SelectQuery does its work.
-func (o offsets) NextOffsetQuery(wsql.NextOffsetQueryParams) (wsql.Query, error) {
+func (o offsetsAdapter) NextOffsetQuery(wsql.NextOffsetQueryParams) (wsql.Query, error) {
 	return wsql.Query{}, nil
 }
 
 // SchemaInitializingQueries returns none, because migrations make the tables.
-func (o offsets) SchemaInitializingQueries(wsql.OffsetsSchemaInitializingQueriesParams) ([]wsql.Query, error) {
+func (o offsetsAdapter) SchemaInitializingQueries(wsql.OffsetsSchemaInitializingQueriesParams) ([]wsql.Query, error) {
 	return nil, nil
 }
 
 // BeforeSubscribingQueries returns none.
-func (o offsets) BeforeSubscribingQueries(wsql.BeforeSubscribingQueriesParams) ([]wsql.Query, error) {
+func (o offsetsAdapter) BeforeSubscribingQueries(wsql.BeforeSubscribingQueriesParams) ([]wsql.Query, error) {
 	return nil, nil
 }

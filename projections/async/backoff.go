@@ -25,8 +25,8 @@ type backoff struct {
 	wait   time.Duration // pause after the last error; zero after a success
 }
 
-// task returns the supervisor for one part of the service.
-func (c Config) task(name string) *supervise.Task {
+// supervisedTask returns the supervisor for one part of the service.
+func (c Config) supervisedTask(name string) *supervise.Task {
 	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: minBackoff, Max: c.maxBackoff}}
 }
 
@@ -38,17 +38,17 @@ func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time
 	if b.ctx.Err() != nil {
 		return 0 // the end of the context has caused the error
 	}
-	if r.outcome.problem != nil {
-		err = r.outcome.problem
+	if r.outcome.firstErr != nil {
+		err = r.outcome.firstErr
 	}
-	if err == nil && !r.outcome.fetched {
+	if err == nil && !r.outcome.batchQueryReturned {
 		err = errNothingFetched
 	}
 	if err != nil {
-		if r.size > 1 {
-			r.size /= 2 // the batch may have been too large for a time-out, or for the memory
+		if r.batchSize > 1 {
+			r.batchSize /= 2 // the batch may have been too large for a time-out, or for the memory
 		}
-		if b.wait > 0 || !errors.Is(err, errEnded) {
+		if b.wait > 0 || !errors.Is(err, errTxEnded) {
 			b.task.Report(err)
 		}
 		b.wait = b.task.Backoff.Next(b.wait)
@@ -57,7 +57,7 @@ func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time
 	}
 	b.task.Report(nil)
 	b.wait = 0
-	r.size = min(r.size*2, r.BatchSize)
+	r.batchSize = min(r.batchSize*2, r.BatchSize)
 	b.awaitWork()
 	return 0
 }
@@ -66,9 +66,9 @@ func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time
 func (b *backoff) awaitWork() {
 	r := b.runner
 	if r.outcome.hasRetiredRows {
-		signal(r.retired)
+		signal(r.cleanupWake)
 	}
-	if r.outcome.more {
+	if r.outcome.hasMoreWork {
 		return
 	}
 	timer := time.NewTimer(r.Look)

@@ -16,7 +16,7 @@ func (Causes) Name() string { return "causes" }
 // Version implements Projection.
 func (Causes) Version() int { return 1 }
 
-const causesSQL = `-- async.causes
+const applyCausesSQL = `-- async.causes
 with pairs as materialized (
     select unnest(leat_core.cause_ids(e.data -> 'causedBy')) as cause, e.position as effect, e.channel_id, e.at
     from leat.events e
@@ -39,10 +39,10 @@ set messages = f.messages + excluded.messages,
 // Apply updates the projection in one statement. It does nothing for a range without causes.
 func (Causes) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.read(ctx, tx)
-	if err != nil || !slices.ContainsFunc(log.publishes, func(p published) bool { return p.Caused }) {
+	if err != nil || !slices.ContainsFunc(log.publishes, func(p publishGroup) bool { return p.Caused }) {
 		return err
 	}
-	_, err = tx.Exec(ctx, causesSQL, pgx.QueryExecModeCacheDescribe, r.Generation, r.After, r.UpTo)
+	_, err = tx.Exec(ctx, applyCausesSQL, pgx.QueryExecModeCacheDescribe, r.Generation, r.After, r.UpTo)
 	return err
 }
 
@@ -65,5 +65,5 @@ where f.ctid = any (array(
 
 // Drop removes rows of a generation.
 func (Causes) Drop(ctx context.Context, tx pgx.Tx, generation int) (int64, error) {
-	return dropFrom(ctx, tx, generation, dropCausesSQL, dropFlowsSQL)
+	return dropGenerationRows(ctx, tx, generation, dropCausesSQL, dropFlowsSQL)
 }

@@ -16,10 +16,10 @@ func (Consumers) Name() string { return "consumers" }
 // Version implements Projection.
 func (Consumers) Version() int { return 1 }
 
-// consumersSQL adds a batch of events to the per-consumer counts in leat.consumer_activity. Dead-lettering that the
+// applyConsumerActivitySQL adds a batch of events to the per-consumer counts in leat.consumer_activity. Dead-lettering that the
 // broker does itself is not attributed to a consumer: on lease expiry, on TTL expiry, or when an opening circuit
 // dead-letters the rest of a key.
-const consumersSQL = `-- async.consumers
+const applyConsumerActivitySQL = `-- async.consumers
 insert into leat.consumer_activity as c (generation, channel_id, consumer, first_seen, last_seen, delivered, acked, failed, released)
 with e as (
     select * from unnest($2::integer[], $3::text[], $4::timestamptz[], $5::text[], $6::text[], $7::bigint[]) e (channel, actor, at, kind, reason, messages)
@@ -64,7 +64,7 @@ func (Consumers) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 		channels[i], actors[i], ats[i] = int32(h.Channel), h.Actor, h.At
 		kinds[i], reasons[i], messages[i] = string(h.Kind), h.Reason, int64(h.Named)
 	}
-	_, err = tx.Exec(ctx, consumersSQL, r.Generation, channels, actors, ats, kinds, reasons, messages)
+	_, err = tx.Exec(ctx, applyConsumerActivitySQL, r.Generation, channels, actors, ats, kinds, reasons, messages)
 	return err
 }
 
@@ -78,5 +78,5 @@ where m.ctid = any (array(
 
 // Drop removes rows of a generation.
 func (Consumers) Drop(ctx context.Context, tx pgx.Tx, generation int) (int64, error) {
-	return dropFrom(ctx, tx, generation, dropConsumersSQL)
+	return dropGenerationRows(ctx, tx, generation, dropConsumersSQL)
 }

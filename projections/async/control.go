@@ -11,7 +11,7 @@ import (
 	"leat/eventstore"
 )
 
-const lockSQL = `-- async.lock
+const lockProjectionSQL = `-- async.lock
 select
 from leat.projections p
 where p.name = $1
@@ -34,12 +34,12 @@ where exists (select from changed)`
 // Stop stops a projection on every broker, and waits for its running batch. It returns false if the projection was
 // already stopped.
 func (s *Service) Stop(ctx context.Context, name, actor string) (bool, error) {
-	return s.change(ctx, "stop", name, stopSQL, true, actor)
+	return s.updateProjection(ctx, "stop", name, stopSQL, true, actor)
 }
 
 // Start starts a stopped projection. It returns false if the projection was not stopped.
 func (s *Service) Start(ctx context.Context, name, actor string) (bool, error) {
-	return s.change(ctx, "start", name, stopSQL, false, actor)
+	return s.updateProjection(ctx, "start", name, stopSQL, false, actor)
 }
 
 const resumeSQL = `-- async.resume
@@ -65,16 +65,16 @@ from failed f`
 
 // Retry makes a failed projection retry the failing event. It returns false if the projection has not failed.
 func (s *Service) Retry(ctx context.Context, name, actor string) (bool, error) {
-	return s.change(ctx, "retry", name, resumeSQL, false, actor)
+	return s.updateProjection(ctx, "retry", name, resumeSQL, false, actor)
 }
 
 // Skip makes a failed projection skip the failing event and continue. It returns false if the projection has not
 // failed.
 func (s *Service) Skip(ctx context.Context, name, actor string) (bool, error) {
-	return s.change(ctx, "skip", name, resumeSQL, true, actor)
+	return s.updateProjection(ctx, "skip", name, resumeSQL, true, actor)
 }
 
-const completeFromSQL = `-- async.completeFrom
+const gaplessLogStartSQL = `-- async.completeFrom
 select greatest((select b.first_position from leat.log_begin b), (select max(g.high) + 1 from leat.log_gaps g))`
 
 // rebuildSQL retires any rebuild started by an older version of the projection, and starts a new generation. The insert
@@ -111,7 +111,7 @@ func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (
 		return false, notFound(name)
 	}
 	var begins *eventstore.Position
-	if err := s.cfg.Pool.QueryRow(ctx, completeFromSQL).Scan(&begins); err != nil {
+	if err := s.cfg.Pool.QueryRow(ctx, gaplessLogStartSQL).Scan(&begins); err != nil {
 		return false, fmt.Errorf("rebuild projection %s: %w", name, eventstore.FromPg(err))
 	}
 	if begins != nil && !force {
@@ -120,17 +120,17 @@ func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (
 		e.First = *begins
 		return false, e
 	}
-	return s.change(ctx, "rebuild", name, rebuildSQL, p.Version(), actor, begins)
+	return s.updateProjection(ctx, "rebuild", name, rebuildSQL, p.Version(), actor, begins)
 }
 
-// change locks a projection's generations, and runs a statement that returns a row for each change. It waits at most 10
+// updateProjection locks a projection's generations, and runs a statement that returns a row for each change. It waits at most 10
 // seconds for a running batch, so that a hung database does not block the caller.
-func (s *Service) change(ctx context.Context, what, name, sql string, args ...any) (changed bool, err error) {
+func (s *Service) updateProjection(ctx context.Context, what, name, sql string, args ...any) (changed bool, err error) {
 	if strings.IndexByte(name, 0) >= 0 || !utf8.ValidString(name) {
 		return false, notFound(name)
 	}
 	err = pgx.BeginTxFunc(ctx, s.cfg.Pool, pgx.TxOptions{BeginQuery: "begin; set local lock_timeout = '10s'"}, func(tx pgx.Tx) error {
-		locked, err := tx.Exec(ctx, lockSQL, name)
+		locked, err := tx.Exec(ctx, lockProjectionSQL, name)
 		if err != nil {
 			return err
 		} else if locked.RowsAffected() == 0 {

@@ -17,7 +17,7 @@
 // # How it works
 //
 //	wake ─▶ backoff ─▶ subscriber of watermill-sql ─▶ router ─▶ runner ─▶ Projection.Apply, of each
-//	          ▲          │ 1. nextSQL: lock the                    │ 2. read the range once,
+//	          ▲          │ 1. nextBatchSQL: lock the                    │ 2. read the range once,
 //	          └──────────┤    checkpoints, choose a range          │    write the rows
 //	                     └ 3. move the checkpoints, commit ◀─ ack ─┘
 //
@@ -41,7 +41,7 @@
 //
 // The subscriber (v4.1.2) would, by itself:
 //
-//   - treat an error of fetching as "no messages". nextSQL always returns a row, and
+//   - treat an error of fetching as "no messages". nextBatchSQL always returns a row, and
 //     backoff notices if the row is missing (TestWatermillHidesErrorsOfFetching);
 //   - only log an error of a commit. batchTx keeps the error for backoff
 //     (TestWatermillHidesErrorsOfCommits);

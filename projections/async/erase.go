@@ -12,26 +12,26 @@ import (
 )
 
 // The lock keeps the projection from concurrently counting the unerased version of an event.
-const holdFailuresSQL = `-- async.holdFailures
+const lockFailuresSQL = `-- async.holdFailures
 select p.generation, p.position from leat.projections p where p.name = 'failures' order by p.generation for update`
 
-// contributionSQL returns the contribution of the events $4 to the rows of leat.failing_keys.
-const contributionSQL = `-- async.contribution
+// failureContributionSQL returns the contribution of the events $4 to the rows of leat.failing_keys.
+const failureContributionSQL = `-- async.contribution
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
-from (` + failingKeysHead + ` and e.position = any ($4)` + failingKeysTail + `) c (` + failingColumns + `)`
+from (` + failingKeysHeadSQL + ` and e.position = any ($4)` + failingKeysTailSQL + `) c (` + failingKeysColumns + `)`
 
 // otherContributionsSQL recomputes the given rows of leat.failing_keys from the log, leaving out the events at the positions in $4.
 const otherContributionsSQL = `-- async.otherContributions
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
-from (` + failingKeysOfLog + ` and e.channel_id = any ($5) and e.position <> all ($4)` + failingKeysTail + `
-) c (` + failingColumns + `)
+from (` + failingKeysChunkedHeadSQL + ` and e.channel_id = any ($5) and e.position <> all ($4)` + failingKeysTailSQL + `
+) c (` + failingKeysColumns + `)
 where (c.channel_id, c.routing_key, c.reason) in (select * from unnest($5::integer[], $6::text[], $7::text[]))`
 
-const failingColumns = `generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message`
+const failingKeysColumns = `generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message`
 
-// affectedSQL returns the rows of leat.failing_keys that an erasure affects: those listed in $5 to $7, plus those that
+// affectedFailingKeysSQL returns the rows of leat.failing_keys that an erasure affects: those listed in $5 to $7, plus those that
 // match an erased message or key, whose events may no longer be in the log.
-const affectedSQL = `-- async.affected
+const affectedFailingKeysSQL = `-- async.affected
 select k.channel_id, k.routing_key, k.reason, k.failures + k.dead, true
 from leat.failing_keys k
 where k.generation = $1 and (k.last_message = any ($2) or (k.routing_key = $3 and coalesce(k.channel_id = any ($4), true)))
@@ -40,17 +40,17 @@ select k.channel_id, k.routing_key, k.reason, k.failures + k.dead, false
 from unnest($5::integer[], $6::text[], $7::text[]) u (channel_id, routing_key, reason)
 join leat.failing_keys k on k.generation = $1 and (k.channel_id, k.routing_key, k.reason) = (u.channel_id, u.routing_key, u.reason)`
 
-const forgetFailuresSQL = `-- async.forgetFailures
+const deleteFailingKeysSQL = `-- async.forgetFailures
 delete from leat.failing_keys k
 using unnest($2::integer[], $3::text[], $4::text[]) u (channel_id, routing_key, reason)
 where k.generation = $1 and (k.channel_id, k.routing_key, k.reason) = (u.channel_id, u.routing_key, u.reason)`
 
 const addFailuresSQL = `-- async.addFailures
-insert into leat.failing_keys as k (` + failingColumns + `)
+insert into leat.failing_keys as k (` + failingKeysColumns + `)
 select $1, c."Channel", c."Key", c."Reason", sum(c."Failures"), sum(c."Dead"), min(c."First"), max(c."Last"), max(c."Message")
 from jsonb_to_recordset($2) c ("Channel" integer, "Key" text, "Reason" text, "Failures" bigint, "Dead" bigint,
     "First" timestamptz, "Last" timestamptz, "Message" bigint)
-group by 2, 3, 4` + addToFailingKeys
+group by 2, 3, 4` + failingKeysOnConflictSQL
 
 // ErasedFailures says what an erasure changes for the projection Failures.
 type ErasedFailures struct {
@@ -66,7 +66,7 @@ type failingRow struct {
 	Key, Reason string
 }
 
-func columnsOf(rows []failingRow) []any {
+func columnArraysOf(rows []failingRow) []any {
 	var (
 		channels      []eventstore.ChannelID
 		keys, reasons []string
@@ -85,43 +85,43 @@ type failureContribution struct {
 	Message        eventstore.MessageID
 }
 
-// recount updates one generation of the projection for an erasure.
-type recount struct {
+// failureRecount updates one generation of the projection for an erasure.
+type failureRecount struct {
 	*ErasedFailures
 	tx                   pgx.Tx
 	generation, position int64
 
 	beforeErasure      map[failingRow]failureContribution // contribution of Events before the erasure
-	stale              map[failingRow]bool
+	staleRows          map[failingRow]bool
 	otherContributions []failureContribution // contribution of all other events to the affected rows
 }
 
 // Recount calls edit, which erases routing keys and reasons in the log, and recomputes the rows that contained them. It
 // does the slow part first, so edit may take locks that block clients. The transaction must use custom plans.
 func (f *ErasedFailures) Recount(ctx context.Context, tx pgx.Tx, edit func() error) error {
-	rows, _ := tx.Query(ctx, holdFailuresSQL)
-	generations, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (*recount, error) {
-		r := &recount{ErasedFailures: f, tx: tx, stale: map[failingRow]bool{}}
+	rows, _ := tx.Query(ctx, lockFailuresSQL)
+	generations, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (*failureRecount, error) {
+		r := &failureRecount{ErasedFailures: f, tx: tx, staleRows: map[failingRow]bool{}}
 		return r, row.Scan(&r.generation, &r.position)
 	})
 	for i := 0; i < len(generations) && err == nil; i++ {
-		err = generations[i].prepare(ctx)
+		err = generations[i].readBeforeErasure(ctx)
 	}
 	if err == nil {
 		err = edit()
 	}
 	for i := 0; i < len(generations) && err == nil; i++ {
-		err = generations[i].finish(ctx)
+		err = generations[i].updateAfterErasure(ctx)
 	}
 	return err
 }
 
-func (r *recount) count(ctx context.Context) (map[failingRow]failureContribution, error) {
+func (r *failureRecount) readContributions(ctx context.Context) (map[failingRow]failureContribution, error) {
 	all := map[failingRow]failureContribution{}
 	if len(r.Events) == 0 {
 		return all, nil
 	}
-	rows, _ := r.tx.Query(ctx, contributionSQL, r.generation, 0, r.position, r.Events)
+	rows, _ := r.tx.Query(ctx, failureContributionSQL, r.generation, 0, r.position, r.Events)
 	list, err := pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	for _, c := range list {
 		all[c.failingRow] = c
@@ -129,8 +129,8 @@ func (r *recount) count(ctx context.Context) (map[failingRow]failureContribution
 	return all, err
 }
 
-func (r *recount) prepare(ctx context.Context) (err error) {
-	if r.beforeErasure, err = r.count(ctx); err != nil {
+func (r *failureRecount) readBeforeErasure(ctx context.Context) (err error) {
+	if r.beforeErasure, err = r.readContributions(ctx); err != nil {
 		return err
 	}
 	var (
@@ -139,11 +139,11 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 		stale  bool
 		shared []failingRow
 	)
-	args := append([]any{r.generation, r.Dropped, r.RoutingKey, r.Channels}, columnsOf(slices.Collect(maps.Keys(r.beforeErasure)))...)
-	rows, _ := r.tx.Query(ctx, affectedSQL, args...)
+	args := append([]any{r.generation, r.Dropped, r.RoutingKey, r.Channels}, columnArraysOf(slices.Collect(maps.Keys(r.beforeErasure)))...)
+	rows, _ := r.tx.Query(ctx, affectedFailingKeysSQL, args...)
 	_, err = pgx.ForEachRow(rows, []any{&row.Channel, &row.Key, &row.Reason, &total, &stale}, func() error {
 		if stale {
-			r.stale[row] = true
+			r.staleRows[row] = true
 		}
 		if total != r.beforeErasure[row].Failures+r.beforeErasure[row].Dead {
 			shared = append(shared, row)
@@ -154,19 +154,19 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	events := append([]eventstore.Position{}, r.Events...) // an empty array, never null
-	rows, _ = r.tx.Query(ctx, otherContributionsSQL, append([]any{r.generation, 0, r.position, events}, columnsOf(shared)...)...)
+	rows, _ = r.tx.Query(ctx, otherContributionsSQL, append([]any{r.generation, 0, r.position, events}, columnArraysOf(shared)...)...)
 	r.otherContributions, err = pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	return err
 }
 
-// finish updates leat.failing_keys after the erasure. It rewrites the rows from which failures were removed, and
+// updateAfterErasure updates leat.failing_keys after the erasure. It rewrites the rows from which failures were removed, and
 // increments those that only gained failures.
-func (r *recount) finish(ctx context.Context) error {
-	after, err := r.count(ctx)
+func (r *failureRecount) updateAfterErasure(ctx context.Context) error {
+	after, err := r.readContributions(ctx)
 	if err != nil {
 		return err
 	}
-	replaced := maps.Clone(r.stale)
+	replaced := maps.Clone(r.staleRows)
 	for row, was := range r.beforeErasure {
 		if after[row] != was {
 			replaced[row] = true
@@ -179,7 +179,7 @@ func (r *recount) finish(ctx context.Context) error {
 		}
 	}
 	if len(replaced) > 0 {
-		_, err = r.tx.Exec(ctx, forgetFailuresSQL, append([]any{r.generation}, columnsOf(slices.Collect(maps.Keys(replaced)))...)...)
+		_, err = r.tx.Exec(ctx, deleteFailingKeysSQL, append([]any{r.generation}, columnArraysOf(slices.Collect(maps.Keys(replaced)))...)...)
 	}
 	if len(added) > 0 && err == nil {
 		_, err = r.tx.Exec(ctx, addFailuresSQL, r.generation, added)

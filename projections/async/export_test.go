@@ -8,7 +8,7 @@ import (
 )
 
 // Steps are the steps of a batch, in order.
-var Steps = []string{stepBegun, stepRead, stepApplied, stepMoving, stepMoved, stepCommitted}
+var Steps = []string{stepBegun, stepRead, stepApplied, stepBeforeCheckpoint, stepAfterCheckpoint, stepCommitted}
 
 // OnStep calls f at each step of a batch, where f can end the batch. tx is nil after the
 // commit.
@@ -27,17 +27,17 @@ func (c Config) MostWait(d time.Duration) Config {
 const BeginVerifySQL = beginVerifySQL
 
 // Verifiers has the statement that compares each projection with the log.
-var Verifiers = verifiers
+var Verifiers = verifySQLByProjection
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		nextSQL, moveSQL, failSQL, retireSQL, replaceSQL, declareSQL, retiredSQL, forgetSQL, lockSQL, stopSQL, resumeSQL, completeFromSQL, rebuildSQL,
-		comparableSQL, verifyStatisticsSQL, verifyConsumersSQL, verifyFailuresSQL,
-		publishedSQL, batchEventsSQL, loadMinutesSQL, loadPendingSQL, loadSpanSQL, saveMinutesSQL, savePendingSQL, emptyPendingSQL,
-		deleteChannelSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, consumersSQL, dropConsumersSQL, failuresSQL, dropFailuresSQL,
+		nextBatchSQL, advanceCheckpointsSQL, markFailedSQL, retireGenerationSQL, promoteGenerationSQL, registerProjectionSQL, retiredGenerationSQL, deleteGenerationSQL, lockProjectionSQL, stopSQL, resumeSQL, gaplessLogStartSQL, rebuildSQL,
+		verifiableGenerationSQL, verifyStatisticsSQL, verifyConsumersSQL, verifyFailuresSQL,
+		publishGroupsSQL, batchEventsSQL, loadMinutesSQL, loadPendingSQL, loadBlockRangeSQL, saveMinutesSQL, savePendingSQL, deleteEmptyBlocksSQL,
+		deleteChannelSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, applyConsumerActivitySQL, dropConsumersSQL, applyFailuresSQL, dropFailuresSQL,
 		saveTotalsSQL, dropTotalsSQL,
-		causesSQL, dropCausesSQL, dropFlowsSQL, verifyCausesSQL,
-		holdFailuresSQL, contributionSQL, forgetFailuresSQL, otherContributionsSQL, affectedSQL, addFailuresSQL,
+		applyCausesSQL, dropCausesSQL, dropFlowsSQL, verifyCausesSQL,
+		lockFailuresSQL, failureContributionSQL, deleteFailingKeysSQL, otherContributionsSQL, affectedFailingKeysSQL, addFailuresSQL,
 	}
 }

@@ -18,14 +18,14 @@ func (Failures) Name() string { return "failures" }
 // Version implements Projection.
 func (Failures) Version() int { return 1 }
 
-// failuresSQL adds the failures in a range of the log to the counts in leat.failing_keys. It allows for a final nack
+// applyFailuresSQL adds the failures in a range of the log to the counts in leat.failing_keys. It allows for a final nack
 // logging only message.dead_lettered, whereas a final lease expiry also logs message.lease_expired. Messages
 // dead-lettered by an open circuit do not count as failures. The routing key comes from the message's publish event, or
 // from its copy event, whose position closely follows the message's id.
-const failuresSQL = `-- async.failures
-insert into leat.failing_keys as k (generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message)` + failingKeysSQL + addToFailingKeys
+const applyFailuresSQL = `-- async.failures
+insert into leat.failing_keys as k (generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message)` + failingKeysSQL + failingKeysOnConflictSQL
 
-const addToFailingKeys = `
+const failingKeysOnConflictSQL = `
 on conflict (generation, channel_id, routing_key, reason) do update
 set failures = k.failures + excluded.failures,
     dead = k.dead + excluded.dead,
@@ -33,14 +33,14 @@ set failures = k.failures + excluded.failures,
     last_at = greatest(k.last_at, excluded.last_at),
     last_message = greatest(k.last_message, excluded.last_message)`
 
-const failingKeysSQL = failingKeysHead + failingKeysTail
+const failingKeysSQL = failingKeysHeadSQL + failingKeysTailSQL
 
 // Callers may insert another condition on the event e between the head and the tail of this query.
-const failingKeysHead = failingKeysSelect + `leat.events e` + failingKeysWhere
+const failingKeysHeadSQL = failingKeysSelect + `leat.events e` + failingKeysWhere
 
-// failingKeysOfLog is the first part of a query for failures by routing key. Unlike failingKeysHead, it reads the log
+// failingKeysChunkedHeadSQL is the first part of a query for failures by routing key. Unlike failingKeysHeadSQL, it reads the log
 // piece by piece, so it suits a range of any length.
-const failingKeysOfLog = failingKeysSelect + `leat_core.walk($q$
+const failingKeysChunkedHeadSQL = failingKeysSelect + `leat_core.walk($q$
         select e.position, e.channel_id, e.at, e.kind, e.actor, e.data, e.message_ids, e.message_ranges from leat.events e
         where e.position >= $1 and e.position < $2 and e.message_ids is not null
           and e.kind in ('message.retried', 'message.lease_expired', 'message.dead_lettered')
@@ -113,7 +113,7 @@ const failingKeysWhere = `
       and (e.kind in ('message.retried', 'message.lease_expired')
            or (e.kind = 'message.dead_lettered' and e.data ->> 'reason' <> 'circuit_open'))`
 
-const failingKeysTail = `
+const failingKeysTailSQL = `
 ) f
 group by f.channel_id, routing_key, f.reason`
 
@@ -123,11 +123,11 @@ func (Failures) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	if err != nil || !slices.ContainsFunc(log.otherEvents, isFailedAttempt) {
 		return err
 	}
-	_, err = tx.Exec(ctx, failuresSQL, pgx.QueryExecModeCacheDescribe, r.Generation, r.After, r.UpTo)
+	_, err = tx.Exec(ctx, applyFailuresSQL, pgx.QueryExecModeCacheDescribe, r.Generation, r.After, r.UpTo)
 	return err
 }
 
-// isFailedAttempt reports whether an event counts as a failed attempt. It must agree with failuresSQL.
+// isFailedAttempt reports whether an event counts as a failed attempt. It must agree with applyFailuresSQL.
 //
 // kinds: fails
 func isFailedAttempt(h batchEvent) bool {
@@ -145,5 +145,5 @@ where m.ctid = any (array(
 
 // Drop removes rows of a generation.
 func (Failures) Drop(ctx context.Context, tx pgx.Tx, generation int) (int64, error) {
-	return dropFrom(ctx, tx, generation, dropFailuresSQL)
+	return dropGenerationRows(ctx, tx, generation, dropFailuresSQL)
 }

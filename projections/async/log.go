@@ -10,9 +10,9 @@ import (
 	"leat/eventstore"
 )
 
-// published are messages of one channel that were published at the same time, usually in
+// publishGroup are messages of one channel that were published at the same time, usually in
 // one call.
-type published struct {
+type publishGroup struct {
 	Channel eventstore.ChannelID
 	At      time.Time
 	Start   time.Time // when the messages become deliverable
@@ -21,7 +21,7 @@ type published struct {
 	Caused  bool    // at least one of the messages names another message as its cause
 }
 
-const publishedSQL = `-- async.published
+const publishGroupsSQL = `-- async.published
 select coalesce(g.channel_id, 0),
        g.at,
        greatest(g.at, g.due_at),
@@ -82,22 +82,22 @@ where e.position > $1
   and (x.kind is not null or e.kind in ('message.copied', 'channel.deleted')) -- kinds: arrives - message.published + channel.deleted
 order by e.position`
 
-// events are the events of messages in a range of the log. A message is published before
+// rangeEvents are the events of messages in a range of the log. A message is published before
 // anything else happens to it. So the publishes of a range can be handled first.
-type events struct {
+type rangeEvents struct {
 	after, upTo eventstore.Position
-	publishes   []published
+	publishes   []publishGroup
 	otherEvents []batchEvent
 }
 
 // read returns the events of the range. All projections that take a batch share them.
-func (r Range) read(ctx context.Context, tx pgx.Tx) (*events, error) {
+func (r Range) read(ctx context.Context, tx pgx.Tx) (*rangeEvents, error) {
 	if r.events.after == r.After && r.events.upTo == r.UpTo {
 		return r.events, nil
 	}
-	e := events{after: r.After, upTo: r.UpTo}
+	e := rangeEvents{after: r.After, upTo: r.UpTo}
 	var err error
-	if e.publishes, err = collectRange[published](ctx, tx, publishedSQL, r); err != nil {
+	if e.publishes, err = collectRange[publishGroup](ctx, tx, publishGroupsSQL, r); err != nil {
 		return nil, err
 	}
 	if e.otherEvents, err = collectRange[batchEvent](ctx, tx, batchEventsSQL, r); err != nil {
@@ -116,9 +116,9 @@ func collectRange[T any](ctx context.Context, tx pgx.Tx, sql string, r Range) ([
 	return pgx.CollectRows(rows, pgx.RowToStructByPos[T])
 }
 
-// ids returns the messages of the event. If they leave their queue, those in ranges are left out: there may be millions
+// messageIDs returns the messages of the event. If they leave their queue, those in ranges are left out: there may be millions
 // of them, and a range can be removed as a whole.
-func (h *batchEvent) ids() iter.Seq[int64] {
+func (h *batchEvent) messageIDs() iter.Seq[int64] {
 	return func(yield func(int64) bool) {
 		for _, id := range h.IDs {
 			if !yield(id) {
@@ -135,8 +135,8 @@ func (h *batchEvent) ids() iter.Seq[int64] {
 	}
 }
 
-// count returns the number of messages of the event.
-func (h *batchEvent) count() int64 {
+// messageCount returns the number of messages of the event.
+func (h *batchEvent) messageCount() int64 {
 	n := int64(len(h.IDs))
 	for i := range h.Lows {
 		n += h.Highs[i] - h.Lows[i] + 1

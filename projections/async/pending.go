@@ -9,16 +9,16 @@ import (
 	"leat/eventstore"
 )
 
-// blockSize is how many neighbouring message ids share a row. Larger blocks would make rows
+// idsPerBlock is how many neighbouring message ids share a row. Larger blocks would make rows
 // large, and smaller blocks would make a batch change many rows.
-const blockSize = 4096
+const idsPerBlock = 4096
 
-// entry is a message in a queue.
-type entry struct {
-	start     int64 // microseconds since 1970; 0: the message has no latencies, because it had expired
-	leasedAt  int64 // time of the last delivery, in microseconds since 1970; 0: unknown
-	delivered bool  // at least one delivery was counted
-	dead      bool
+// pendingMessage is a message in a queue.
+type pendingMessage struct {
+	waitStartMicros int64 // microseconds since 1970; 0: the message has no latencies, because it had expired
+	leasedAt        int64 // time of the last delivery, in microseconds since 1970; 0: unknown
+	delivered       bool  // at least one delivery was counted
+	dead            bool
 }
 
 // blockKey is the key of a row of leat.pending_messages.
@@ -27,29 +27,31 @@ type blockKey struct {
 	block   int64
 }
 
-type block struct {
-	entries map[int64]entry // by message id
-	stored  bool            // the table has a row for the block
+type pendingBlock struct {
+	entries map[int64]pendingMessage // by message id
+	stored  bool                     // the table has a row for the block
 	changed bool
 }
 
-// pending caches the rows of leat.pending_messages that one batch of events reads or changes. Each row (a block) tracks
-// the messages still in a queue within a range of blockSize ids, for depth and latency statistics.
-type pending map[blockKey]*block
+// pendingBlocks caches the rows of leat.pending_messages that one batch of events reads or changes. Each row (a block) tracks
+// the messages still in a queue within a range of idsPerBlock ids, for depth and latency statistics.
+type pendingBlocks map[blockKey]*pendingBlock
 
-func keyOf(channel eventstore.ChannelID, id int64) blockKey { return blockKey{channel, id / blockSize} }
+func keyOf(channel eventstore.ChannelID, id int64) blockKey {
+	return blockKey{channel, id / idsPerBlock}
+}
 
 // markForLoad marks the leat.pending_messages row that covers a message for loading, by adding an empty placeholder to the
 // cache.
-func (p pending) markForLoad(channel eventstore.ChannelID, id int64) {
+func (p pendingBlocks) markForLoad(channel eventstore.ChannelID, id int64) {
 	key := keyOf(channel, id)
 	if p[key] == nil {
-		p[key] = &block{entries: map[int64]entry{}}
+		p[key] = &pendingBlock{entries: map[int64]pendingMessage{}}
 	}
 }
 
 // put adds a message, or replaces what is known of it. It records the change of the queue depth in m.
-func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry) {
+func (p pendingBlocks) put(m *minuteStats, channel eventstore.ChannelID, id int64, e pendingMessage) {
 	b := p[keyOf(channel, id)]
 	if old, ok := b.entries[id]; ok {
 		m.adjustDepth(old, -1)
@@ -61,44 +63,44 @@ func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry)
 
 // setDead marks a message as dead-lettered or recovered. It creates the entry if there is none, as for a message that is
 // dead-lettered after expiring.
-func (p pending) setDead(m *minute, channel eventstore.ChannelID, id int64, dead bool) {
+func (p pendingBlocks) setDead(m *minuteStats, channel eventstore.ChannelID, id int64, dead bool) {
 	e := p[keyOf(channel, id)].entries[id]
 	e.dead, e.leasedAt = dead, 0
 	p.put(m, channel, id, e)
 }
 
-// alter updates a waiting message's due time. If it was already due, its latency still counts from the old time.
-func (p pending) alter(channel eventstore.ChannelID, id, due, now int64) {
+// setDueTime updates a waiting message's due time. If it was already due, its latency still counts from the old time.
+func (p pendingBlocks) setDueTime(channel eventstore.ChannelID, id, due, now int64) {
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]
 	if !ok {
 		return
 	}
 	if due <= now {
-		due = min(e.start, now)
+		due = min(e.waitStartMicros, now)
 	}
-	e.start = due
+	e.waitStartMicros = due
 	b.entries[id] = e
 	b.changed = true
 }
 
-// deliver records a delivery of a message. It returns the time at which the message began to wait, and whether this is
+// recordDelivery records a delivery of a message. It returns the time at which the message began to wait, and whether this is
 // its first delivery.
-func (p pending) deliver(channel eventstore.ChannelID, id, now int64) (start int64, first bool) {
+func (p pendingBlocks) recordDelivery(channel eventstore.ChannelID, id, now int64) (start int64, first bool) {
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]
 	if !ok {
 		return 0, false
 	}
-	first = !e.delivered && e.start > 0
+	first = !e.delivered && e.waitStartMicros > 0
 	e.delivered, e.leasedAt = true, now
 	b.entries[id] = e
 	b.changed = true
-	return e.start, first
+	return e.waitStartMicros, first
 }
 
 // remove removes a message, and returns what was known of it.
-func (p pending) remove(m *minute, channel eventstore.ChannelID, id int64) entry {
+func (p pendingBlocks) remove(m *minuteStats, channel eventstore.ChannelID, id int64) pendingMessage {
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]
 	if ok {
@@ -110,13 +112,13 @@ func (p pending) remove(m *minute, channel eventstore.ChannelID, id int64) entry
 }
 
 // removeRange removes the messages from low to high. There may be millions of them.
-func (p pending) removeRange(m *minute, channel eventstore.ChannelID, low, high int64) {
+func (p pendingBlocks) removeRange(m *minuteStats, channel eventstore.ChannelID, low, high int64) {
 	for key, b := range p {
-		if key.channel != channel || key.block < low/blockSize || key.block > high/blockSize {
+		if key.channel != channel || key.block < low/idsPerBlock || key.block > high/idsPerBlock {
 			continue
 		}
 		before := len(b.entries)
-		maps.DeleteFunc(b.entries, func(id int64, e entry) bool {
+		maps.DeleteFunc(b.entries, func(id int64, e pendingMessage) bool {
 			gone := id >= low && id <= high
 			if gone {
 				m.adjustDepth(e, -1)
@@ -129,7 +131,7 @@ func (p pending) removeRange(m *minute, channel eventstore.ChannelID, low, high 
 
 // removeChannel removes the loaded messages of a channel. A statement deletes its other
 // rows.
-func (p pending) removeChannel(channel eventstore.ChannelID) {
+func (p pendingBlocks) removeChannel(channel eventstore.ChannelID) {
 	for key, b := range p {
 		if key.channel == channel {
 			clear(b.entries)
@@ -138,16 +140,16 @@ func (p pending) removeChannel(channel eventstore.ChannelID) {
 	}
 }
 
-// hasLeased flags an entry that has a delivery time. No ID delta is large enough to set this bit, so blocks written
+// hasLeasedAtFlag flags an entry that has a delivery time. No ID delta is large enough to set this bit, so blocks written
 // before release 1.4.0 remain valid.
-const hasLeased = blockSize << 2
+const hasLeasedAtFlag = idsPerBlock << 2
 
 // encode writes the entries of a block in the order of ids. For each entry it writes the
 // difference to the last id, whether it was delivered and is dead, and the differences to the last times.
 // Most neighbours were published at the same time, so a waiting message takes two or three bytes.
-func (b *block) encode(number int64) []byte {
+func (b *pendingBlock) encode(number int64) []byte {
 	data := make([]byte, 0, 3*len(b.entries)+16)
-	id, at, leased := number*blockSize, int64(0), int64(0)
+	id, at, leased := number*idsPerBlock, int64(0), int64(0)
 	for _, next := range slices.Sorted(maps.Keys(b.entries)) {
 		e := b.entries[next]
 		distance := uint64(next-id) << 2
@@ -158,23 +160,23 @@ func (b *block) encode(number int64) []byte {
 			distance |= 2
 		}
 		if e.leasedAt != 0 {
-			distance |= hasLeased
+			distance |= hasLeasedAtFlag
 		}
 		data = binary.AppendUvarint(data, distance)
-		data = binary.AppendVarint(data, e.start-at)
+		data = binary.AppendVarint(data, e.waitStartMicros-at)
 		if e.leasedAt != 0 {
 			data, leased = binary.AppendVarint(data, e.leasedAt-leased), e.leasedAt
 		}
-		id, at = next, e.start
+		id, at = next, e.waitStartMicros
 	}
 	return data
 }
 
-var errBlock = errors.New("a row of leat.pending_messages is damaged: rebuild the projection")
+var errCorruptBlock = errors.New("a row of leat.pending_messages is damaged: rebuild the projection")
 
 // decode parses the result of encode.
-func (b *block) decode(number int64, data []byte) error {
-	id, at, leased := number*blockSize, int64(0), int64(0)
+func (b *pendingBlock) decode(number int64, data []byte) error {
+	id, at, leased := number*idsPerBlock, int64(0), int64(0)
 	advance := func(moment *int64) bool {
 		since, n := binary.Varint(data)
 		data, *moment = data[max(n, 0):], *moment+since
@@ -182,18 +184,18 @@ func (b *block) decode(number int64, data []byte) error {
 	}
 	for len(data) > 0 {
 		distance, n := binary.Uvarint(data)
-		if n <= 0 || distance >= 2*hasLeased {
-			return errBlock
+		if n <= 0 || distance >= 2*hasLeasedAtFlag {
+			return errCorruptBlock
 		}
 		data = data[n:]
-		id += int64((distance &^ hasLeased) >> 2)
-		if !advance(&at) || id/blockSize != number {
-			return errBlock
+		id += int64((distance &^ hasLeasedAtFlag) >> 2)
+		if !advance(&at) || id/idsPerBlock != number {
+			return errCorruptBlock
 		}
-		e := entry{start: at, delivered: distance&1 != 0, dead: distance&2 != 0}
-		if distance&hasLeased != 0 {
+		e := pendingMessage{waitStartMicros: at, delivered: distance&1 != 0, dead: distance&2 != 0}
+		if distance&hasLeasedAtFlag != 0 {
 			if !advance(&leased) {
-				return errBlock
+				return errCorruptBlock
 			}
 			e.leasedAt = leased
 		}

@@ -12,10 +12,10 @@ import (
 	"leat/eventstore"
 )
 
-// applyAll applies a range of events, and returns the position reached. If the projection cannot handle an event, it
+// applyUntilFailure applies a range of events, and returns the position reached. If the projection cannot handle an event, it
 // stops before that event and returns the cause in the "failed" result. A non-nil err is a temporary error, after which
 // nothing of the range may be committed.
-func (t *target) applyAll(ctx context.Context, tx pgx.Tx, all Range) (done eventstore.Position, failed, err error) {
+func (t *targetProjection) applyUntilFailure(ctx context.Context, tx pgx.Tx, all Range) (done eventstore.Position, failed, err error) {
 	if all.After >= all.UpTo {
 		return all.UpTo, nil, nil
 	}
@@ -24,7 +24,7 @@ func (t *target) applyAll(ctx context.Context, tx pgx.Tx, all Range) (done event
 	for {
 		part := all
 		part.After, part.UpTo = lower, next
-		err := t.apply(ctx, tx, part)
+		err := t.applyInSavepoint(ctx, tx, part)
 		switch {
 		case err == nil && next == all.UpTo:
 			return next, nil, nil
@@ -46,22 +46,22 @@ func (t *target) applyAll(ctx context.Context, tx pgx.Tx, all Range) (done event
 	}
 }
 
-// apply applies a range in a savepoint. After an error, the savepoint is rolled back, and
+// applyInSavepoint applies a range in a savepoint. After an error, the savepoint is rolled back, and
 // the transaction can continue.
-func (t *target) apply(ctx context.Context, tx pgx.Tx, part Range) error {
+func (t *targetProjection) applyInSavepoint(ctx context.Context, tx pgx.Tx, part Range) error {
 	savepoint, err := tx.Begin(ctx)
 	if err != nil {
 		return err
 	}
-	if err := t.applyRecovering(ctx, savepoint, part); err != nil {
+	if err := t.applyCatchingPanic(ctx, savepoint, part); err != nil {
 		return errors.Join(err, savepoint.Rollback(ctx))
 	}
 	return savepoint.Commit(ctx)
 }
 
-// applyRecovering calls the projection's Apply and converts a panic into an error. Otherwise Watermill's router would recover
+// applyCatchingPanic calls the projection's Apply and converts a panic into an error. Otherwise Watermill's router would recover
 // the panic and nack the batch.
-func (t *target) applyRecovering(ctx context.Context, tx pgx.Tx, part Range) (err error) {
+func (t *targetProjection) applyCatchingPanic(ctx context.Context, tx pgx.Tx, part Range) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("panic: %v", cause)

@@ -31,7 +31,7 @@ type Range struct {
 	Generation  int
 	After, UpTo eventstore.Position
 
-	events *events // events that were already read
+	events *rangeEvents // events that were already read
 }
 
 // All lists the projections that a broker maintains.

@@ -17,36 +17,36 @@ const topic = "leat_events"
 
 // Steps of a batch. Tests can end a batch at each of them.
 const (
-	stepBegun     = "begun"   // the transaction has begun, and nothing was read
-	stepRead      = "read"    // the batch was chosen, and its rows are locked
-	stepApplied   = "applied" // the batch's changes are written to the projection tables
-	stepMoving    = "moving"  // the batch is applied, and its checkpoint is about to be updated
-	stepMoved     = "moved"   // the checkpoint is updated, but the transaction has not committed yet
-	stepCommitted = "committed"
+	stepBegun            = "begun"   // the transaction has begun, and nothing was read
+	stepRead             = "read"    // the batch was chosen, and its rows are locked
+	stepApplied          = "applied" // the batch's changes are written to the projection tables
+	stepBeforeCheckpoint = "moving"  // the batch is applied, and its checkpoint is about to be updated
+	stepAfterCheckpoint  = "moved"   // the checkpoint is updated, but the transaction has not committed yet
+	stepCommitted        = "committed"
 )
 
 // States in which a generation processes events.
 const (
-	live     = "live"     // queries read this generation
-	building = "building" // this generation will replace the live one
+	stateLive     = "live"     // queries read this generation
+	stateBuilding = "building" // this generation will replace the live one
 )
 
 // runner applies new events to the projection generations in one state, live or building. Each state has its own
 // runner, so that a rebuild does not delay the live projections.
 type runner struct {
 	Config
-	state   string
-	wake    chan struct{} // signals that a reader is waiting for the projections to catch up
-	retired chan struct{} // signals that a replaced generation of a projection has rows to delete
+	generationState string
+	wake            chan struct{} // signals that a reader is waiting for the projections to catch up
+	cleanupWake     chan struct{} // signals that a replaced generation of a projection has rows to delete
 
 	// Only the subscriber's goroutine uses these fields.
-	outcome *outcome
-	size    int // number of positions in a batch
+	outcome   *batchOutcome
+	batchSize int // number of positions in a batch
 }
 
 // newRunner returns a runner. Call run to start it.
 func newRunner(config Config, state string, retired chan struct{}) *runner {
-	return &runner{Config: config, state: state, wake: make(chan struct{}, 1), retired: retired, size: config.BatchSize}
+	return &runner{Config: config, generationState: state, wake: make(chan struct{}, 1), cleanupWake: retired, batchSize: config.BatchSize}
 }
 
 // run handles batches until ctx ends.
@@ -56,11 +56,11 @@ func (r *runner) run(ctx context.Context) error {
 	})
 	var never time.Duration
 	subscriber, err := wsql.NewSubscriber(txBeginner{wsql.BeginnerFromPgx(r.Pool), r}, wsql.SubscriberConfig{
-		ConsumerGroup:  r.state,
+		ConsumerGroup:  r.generationState,
 		AckDeadline:    &never, // a deadline would end the transaction while the handler runs
-		SchemaAdapter:  schema{r},
-		OffsetsAdapter: offsets{r},
-		BackoffManager: &backoff{runner: r, ctx: ctx, task: r.task(r.state + " projections")},
+		SchemaAdapter:  schemaAdapter{r},
+		OffsetsAdapter: offsetsAdapter{r},
+		BackoffManager: &backoff{runner: r, ctx: ctx, task: r.supervisedTask(r.generationState + " projections")},
 	}, logger)
 	if err != nil {
 		return fmt.Errorf("subscribe projections to the log: %w", err)
@@ -69,7 +69,7 @@ func (r *runner) run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("route the log to projections: %w", err)
 	}
-	router.AddConsumerHandler(r.state, topic, subscriber, r.handle)
+	router.AddConsumerHandler(r.generationState, topic, subscriber, r.handle)
 	if err := router.Run(ctx); err != nil {
 		return fmt.Errorf("run projections: %w", err)
 	}
@@ -90,35 +90,35 @@ func (r *runner) handle(msg *message.Message) error {
 
 // applyBatch applies a batch to the projections. If one cannot apply an event, take records the failure at that event.
 func (r *runner) applyBatch(ctx context.Context, tx pgx.Tx, b *batch) error {
-	if err := r.step(ctx, tx, stepRead); err != nil {
+	if err := r.callStepHook(ctx, tx, stepRead); err != nil {
 		return err
 	}
-	events := &events{}
+	events := &rangeEvents{}
 	for _, t := range b.targets {
 		var err error
-		if t.appliedTo, t.applyErr, err = t.applyAll(ctx, tx, Range{t.generation, b.after, b.upTo, events}); err != nil {
+		if t.appliedTo, t.applyErr, err = t.applyUntilFailure(ctx, tx, Range{t.generation, b.after, b.upTo, events}); err != nil {
 			return fmt.Errorf("%s: %w", t.Name(), err)
 		}
 	}
-	if err := r.step(ctx, tx, stepApplied); err != nil {
+	if err := r.callStepHook(ctx, tx, stepApplied); err != nil {
 		return err
 	}
 	for _, t := range b.targets {
 		var err error
 		switch {
 		case t.applyErr != nil:
-			err = r.fail(ctx, tx, t)
-		case r.state == building && t.appliedTo >= b.settled:
-			err = r.switchOver(ctx, tx, b, t)
+			err = r.markProjectionFailed(ctx, tx, t)
+		case r.generationState == stateBuilding && t.appliedTo >= b.settled:
+			err = r.promoteGeneration(ctx, tx, b, t)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", t.Name(), err)
 		}
 	}
-	return r.step(ctx, tx, stepMoving)
+	return r.callStepHook(ctx, tx, stepBeforeCheckpoint)
 }
 
-const failSQL = `-- async.fail
+const markFailedSQL = `-- async.fail
 with failed as (
     update leat.projections p
     set failed_position = $3,
@@ -135,17 +135,17 @@ from failed f`
 // maxErrorLength is the length of a stored error in characters.
 const maxErrorLength = 1000
 
-// fail records that the projection is stuck at the first event after position t.done.
-func (r *runner) fail(ctx context.Context, tx pgx.Tx, t *target) error {
+// markProjectionFailed records that the projection is stuck at the first event after position t.done.
+func (r *runner) markProjectionFailed(ctx context.Context, tx pgx.Tx, t *targetProjection) error {
 	r.Logger.Error("projection waits at an event that it cannot apply: retry or skip the event", "projection", t.Name(),
 		"generation", t.generation, "position", t.appliedTo+1, "error", t.applyErr)
 	text := []rune(t.applyErr.Error())
-	_, err := tx.Exec(ctx, failSQL, t.Name(), t.generation, t.appliedTo+1, string(text[:min(len(text), maxErrorLength)]))
+	_, err := tx.Exec(ctx, markFailedSQL, t.Name(), t.generation, t.appliedTo+1, string(text[:min(len(text), maxErrorLength)]))
 	return err
 }
 
 const (
-	retireSQL = `-- async.retire
+	retireGenerationSQL = `-- async.retire
 update leat.projections p
 set state = 'retired'
 where (p.name, p.generation) = (
@@ -155,7 +155,7 @@ where (p.name, p.generation) = (
       and l.state = 'live'
       and l.position <= $2
     for update skip locked)`
-	replaceSQL = `-- async.replace
+	promoteGenerationSQL = `-- async.replace
 with replaced as (
     update leat.projections p
     set state = 'live'
@@ -169,24 +169,24 @@ select leat_core.append('projection.rebuilt', null, r.actor, null, jsonb_build_o
 from replaced r`
 )
 
-// switchOver makes this generation the live one, unless the current live one is further ahead or locked by another
+// promoteGeneration makes this generation the live one, unless the current live one is further ahead or locked by another
 // transaction. It moves the checkpoint first, because readers must never see the position go backwards.
-func (r *runner) switchOver(ctx context.Context, tx pgx.Tx, b *batch, t *target) error {
-	if _, err := tx.Exec(ctx, moveSQL, b.checkpoints()...); err != nil {
+func (r *runner) promoteGeneration(ctx context.Context, tx pgx.Tx, b *batch, t *targetProjection) error {
+	if _, err := tx.Exec(ctx, advanceCheckpointsSQL, b.checkpointArgs()...); err != nil {
 		return err
 	}
-	if _, err := tx.Exec(ctx, retireSQL, t.Name(), t.appliedTo); err != nil {
+	if _, err := tx.Exec(ctx, retireGenerationSQL, t.Name(), t.appliedTo); err != nil {
 		return err
 	}
-	replaced, err := tx.Exec(ctx, replaceSQL, t.Name(), t.generation)
+	replaced, err := tx.Exec(ctx, promoteGenerationSQL, t.Name(), t.generation)
 	if err == nil && replaced.RowsAffected() > 0 {
 		r.Logger.Info("projection rebuilt", "projection", t.Name(), "generation", t.generation, "position", t.appliedTo)
 	}
 	return err
 }
 
-// step lets a test end the batch.
-func (r *runner) step(ctx context.Context, tx pgx.Tx, name string) error {
+// callStepHook lets a test end the batch.
+func (r *runner) callStepHook(ctx context.Context, tx pgx.Tx, name string) error {
 	if r.onStep == nil {
 		return nil
 	}

@@ -47,15 +47,15 @@ func (c Config) withDefaults() Config {
 // Service maintains the projections of a database. Many brokers may run a Service on the
 // same database.
 type Service struct {
-	cfg     Config
-	runners []*runner
-	retired chan struct{} // signals that a replaced generation of a projection has rows to delete
+	cfg         Config
+	runners     []*runner
+	cleanupWake chan struct{} // signals that a replaced generation of a projection has rows to delete
 }
 
 // New returns a Service. Call Run to start it.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg.withDefaults(), retired: make(chan struct{}, 1)}
-	s.runners = []*runner{newRunner(s.cfg, live, s.retired), newRunner(s.cfg, building, s.retired)}
+	s := &Service{cfg: cfg.withDefaults(), cleanupWake: make(chan struct{}, 1)}
+	s.runners = []*runner{newRunner(s.cfg, stateLive, s.cleanupWake), newRunner(s.cfg, stateBuilding, s.cleanupWake)}
 	return s
 }
 
@@ -80,7 +80,7 @@ func (s *Service) Run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	s.cfg.task("declare projections").Restart(ctx, s.declare)
+	s.cfg.supervisedTask("declare projections").Restart(ctx, s.registerProjections)
 	if ctx.Err() != nil {
 		return nil //nolint:nilerr // cancellation is the normal end
 	}
@@ -89,15 +89,15 @@ func (s *Service) Run(ctx context.Context) error {
 		group.Go(func() error { return r.run(ctx) })
 	}
 	group.Go(func() error {
-		s.removeRetired(ctx)
+		s.removeRetiredLoop(ctx)
 		return nil
 	})
 	return group.Wait()
 }
 
-// declareSQL registers a projection as generation 1 if it is new. It reports whether the live generation was built by
+// registerProjectionSQL registers a projection as generation 1 if it is new. It reports whether the live generation was built by
 // an older version of the projection's code.
-const declareSQL = `-- async.declare
+const registerProjectionSQL = `-- async.declare
 with made as (
     insert into leat.projections (name, generation, version, state, actor)
     select $1, 1, $2, 'live', 'leat'
@@ -106,12 +106,12 @@ with made as (
 )
 select exists (select from leat.projections p where p.name = $1 and p.state = 'live' and p.version < $2)`
 
-// declare registers each projection that is new, and starts a rebuild of each whose stored version is older than this
+// registerProjections registers each projection that is new, and starts a rebuild of each whose stored version is older than this
 // binary's.
-func (s *Service) declare(ctx context.Context) error {
+func (s *Service) registerProjections(ctx context.Context) error {
 	for _, p := range s.cfg.Projections {
 		var old bool
-		err := s.cfg.Pool.QueryRow(ctx, declareSQL, p.Name(), p.Version()).Scan(&old)
+		err := s.cfg.Pool.QueryRow(ctx, registerProjectionSQL, p.Name(), p.Version()).Scan(&old)
 		if err == nil && old {
 			_, err = s.Rebuild(ctx, p.Name(), "leat", true)
 		}
@@ -131,18 +131,18 @@ func find(projections []Projection, name string) Projection {
 	return nil
 }
 
-// removeRetired removes rows of retired generations, when a runner has found such a
+// removeRetiredLoop removes rows of retired generations, when a runner has found such a
 // generation.
-func (s *Service) removeRetired(ctx context.Context) {
+func (s *Service) removeRetiredLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.retired:
+		case <-s.cleanupWake:
 		}
 		for more := true; more; {
 			var err error
-			if more, err = s.removeSome(ctx); err != nil && ctx.Err() == nil {
+			if more, err = s.removeRetiredBatch(ctx); err != nil && ctx.Err() == nil {
 				s.cfg.Logger.Debug("remove an old generation of a projection", "error", err) // only log the error: the runner's next signal retries the removal
 			}
 		}
@@ -150,7 +150,7 @@ func (s *Service) removeRetired(ctx context.Context) {
 }
 
 const (
-	retiredSQL = `-- async.retired
+	retiredGenerationSQL = `-- async.retired
 select p.name,
        p.generation
 from leat.projections p
@@ -158,15 +158,15 @@ where p.state = 'retired'
   and p.name = any ($1)
 limit 1
 for update skip locked`
-	forgetSQL = `-- async.forget
+	deleteGenerationSQL = `-- async.forget
 delete from leat.projections p
 where p.name = $1
   and p.generation = $2`
 )
 
-// removeSome removes some rows of a retired generation. When none are left, it removes the
+// removeRetiredBatch removes some rows of a retired generation. When none are left, it removes the
 // generation itself.
-func (s *Service) removeSome(ctx context.Context) (more bool, err error) {
+func (s *Service) removeRetiredBatch(ctx context.Context) (more bool, err error) {
 	names := make([]string, len(s.cfg.Projections))
 	for i, p := range s.cfg.Projections {
 		names[i] = p.Name()
@@ -176,7 +176,7 @@ func (s *Service) removeSome(ctx context.Context) (more bool, err error) {
 			name       string
 			generation int
 		)
-		err := tx.QueryRow(ctx, retiredSQL, names).Scan(&name, &generation)
+		err := tx.QueryRow(ctx, retiredGenerationSQL, names).Scan(&name, &generation)
 		if errors.Is(err, pgx.ErrNoRows) {
 			return nil // there is no retired generation, or another broker removes it
 		} else if err != nil {
@@ -184,7 +184,7 @@ func (s *Service) removeSome(ctx context.Context) (more bool, err error) {
 		}
 		removed, err := find(s.cfg.Projections, name).Drop(ctx, tx, generation)
 		if err == nil && removed == 0 {
-			_, err = tx.Exec(ctx, forgetSQL, name, generation)
+			_, err = tx.Exec(ctx, deleteGenerationSQL, name, generation)
 		}
 		more = err == nil
 		return err

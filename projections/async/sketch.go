@@ -12,19 +12,19 @@ const maxRelativeError = 0.01
 
 // sketch is a distribution of latencies in seconds. Sketches can be added up: the sketches
 // of many minutes give the percentiles of an hour.
-type sketch struct{ of *ddsketch.DDSketch }
+type sketch struct{ distribution *ddsketch.DDSketch }
 
 // add counts a latency in microseconds. A clock may go back a little, so a negative latency
 // counts as 0.
 func (s *sketch) add(micros int64) error {
-	if s.of == nil {
+	if s.distribution == nil {
 		fresh, err := ddsketch.NewDefaultDDSketch(maxRelativeError)
 		if err != nil {
 			return err
 		}
-		s.of = fresh
+		s.distribution = fresh
 	}
-	return s.of.Add(float64(max(micros, 0)) / 1e6)
+	return s.distribution.Add(float64(max(micros, 0)) / 1e6)
 }
 
 // load decodes a sketch that sketch.bytes has encoded.
@@ -36,16 +36,16 @@ func (s *sketch) load(data []byte) error {
 	if err != nil {
 		return fmt.Errorf("a sketch of leat.channel_minutes is damaged: %w", err)
 	}
-	s.of = of
+	s.distribution = of
 	return nil
 }
 
 // bytes encodes the sketch. An empty sketch gives nil.
 func (s *sketch) bytes() []byte {
-	if s.of == nil {
+	if s.distribution == nil {
 		return nil
 	}
 	var data []byte
-	s.of.Encode(&data, false)
+	s.distribution.Encode(&data, false)
 	return data
 }

@@ -26,11 +26,11 @@ func (Statistics) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	if len(log.publishes) == 0 && len(log.otherEvents) == 0 {
 		return nil
 	}
-	f := newFold(log.publishes, log.otherEvents)
+	f := newStatsAccumulator(log.publishes, log.otherEvents)
 	if err := f.load(ctx, tx, r.Generation); err != nil {
 		return err
 	}
-	if err := f.fold(log.publishes, log.otherEvents); err != nil {
+	if err := f.applyEvents(log.publishes, log.otherEvents); err != nil {
 		return err
 	}
 	return f.save(ctx, tx, r.Generation)
@@ -69,10 +69,10 @@ where m.ctid = any (array(
 
 // Drop removes rows of a generation.
 func (Statistics) Drop(ctx context.Context, tx pgx.Tx, generation int) (removed int64, err error) {
-	return dropFrom(ctx, tx, generation, dropMinutesSQL, dropDepthsSQL, dropTotalsSQL, dropPendingSQL)
+	return dropGenerationRows(ctx, tx, generation, dropMinutesSQL, dropDepthsSQL, dropTotalsSQL, dropPendingSQL)
 }
 
-func dropFrom(ctx context.Context, tx pgx.Tx, generation int, statements ...string) (removed int64, err error) {
+func dropGenerationRows(ctx context.Context, tx pgx.Tx, generation int, statements ...string) (removed int64, err error) {
 	for _, sql := range statements {
 		tag, err := tx.Exec(ctx, sql, generation)
 		if err != nil {

@@ -29,13 +29,13 @@ const (
 	countExpired
 	countPurged
 	countDiscarded
-	countWaiting // by how much the number of waiting messages changed
-	countDead    // by how much the number of dead letters changed
-	counters
+	countWaitingDelta // by how much the number of waiting messages changed
+	countDeadDelta    // by how much the number of dead letters changed
+	numCounters
 )
 
 // kinds: counted - message.published
-var counterOf = map[eventstore.Kind]counter{
+var counterByKind = map[eventstore.Kind]counter{
 	eventstore.MessageCopied:       countCopied,
 	eventstore.MessageDelivered:    countDelivered,
 	eventstore.MessageAcked:        countAcked,
@@ -50,43 +50,43 @@ var counterOf = map[eventstore.Kind]counter{
 	eventstore.MessageDiscarded:    countDiscarded,
 }
 
-// minute holds a batch's increments to one row of leat.channel_minutes.
-type minute struct {
-	counts        [counters]int64
-	firstDelivery sketch // latencies to the first delivery, including those already stored in the row
-	ack           sketch
+// minuteStats holds a batch's increments to one row of leat.channel_minutes.
+type minuteStats struct {
+	counts               [numCounters]int64
+	firstDeliveryLatency sketch // latencies to the first delivery, including those already stored in the row
+	ackLatency           sketch
 }
 
 // adjustDepth adjusts the queue's count of waiting or dead messages.
-func (m *minute) adjustDepth(e entry, change int64) {
+func (m *minuteStats) adjustDepth(e pendingMessage, change int64) {
 	if e.dead {
-		m.counts[countDead] += change
+		m.counts[countDeadDelta] += change
 	} else {
-		m.counts[countWaiting] += change
+		m.counts[countWaitingDelta] += change
 	}
 }
 
-// span is a range of one channel's message blocks (rows of leat.pending_messages).
-type span struct {
+// blockRange is a range of one channel's message blocks (rows of leat.pending_messages).
+type blockRange struct {
 	channel   eventstore.ChannelID
 	low, high int64
 }
 
-// fold holds in memory the statistics rows that a batch of events changes.
-type fold struct {
-	minutes map[minuteKey]*minute
-	totals  totals
-	pending pending
-	spans   []span                 // ranges of leat.pending_messages rows to load, if they exist
-	deleted []eventstore.ChannelID // channels whose rows are deleted
+// statsAccumulator holds in memory the statistics rows that a batch of events changes.
+type statsAccumulator struct {
+	minutes           map[minuteKey]*minuteStats
+	totals            totalsByChannel
+	pending           pendingBlocks
+	blockRangesToLoad []blockRange           // ranges of leat.pending_messages rows to load, if they exist
+	deletedChannels   []eventstore.ChannelID // channels whose rows are deleted
 }
 
-// newFold finds the rows that a batch changes.
-func newFold(first []published, then []batchEvent) *fold {
-	f := &fold{minutes: map[minuteKey]*minute{}, totals: totals{}, pending: pending{}}
+// newStatsAccumulator finds the rows that a batch changes.
+func newStatsAccumulator(first []publishGroup, then []batchEvent) *statsAccumulator {
+	f := &statsAccumulator{minutes: map[minuteKey]*minuteStats{}, totals: totalsByChannel{}, pending: pendingBlocks{}}
 	for i := range first {
 		p := &first[i]
-		f.touch(p.Channel, p.At)
+		f.ensureMinute(p.Channel, p.At)
 		for _, id := range p.IDs {
 			f.pending.markForLoad(p.Channel, id)
 		}
@@ -97,30 +97,30 @@ func newFold(first []published, then []batchEvent) *fold {
 	return f
 }
 
-func (f *fold) markAffected(h *batchEvent) {
+func (f *statsAccumulator) markAffected(h *batchEvent) {
 	if h.Kind == eventstore.ChannelDeleted {
-		f.deleted = append(f.deleted, h.Channel)
+		f.deletedChannels = append(f.deletedChannels, h.Channel)
 		return
 	}
-	if _, counts := counterOf[h.Kind]; counts {
-		f.touch(h.Channel, h.At)
+	if _, counts := counterByKind[h.Kind]; counts {
+		f.ensureMinute(h.Channel, h.At)
 	}
-	if !f.tracks(h) {
+	if !f.affectsPending(h) {
 		return
 	}
-	for id := range h.ids() {
+	for id := range h.messageIDs() {
 		f.pending.markForLoad(h.Channel, id)
 	}
 	for i := range h.Lows {
 		if h.Leaves {
-			f.spans = append(f.spans, span{h.Channel, h.Lows[i] / blockSize, h.Highs[i] / blockSize})
+			f.blockRangesToLoad = append(f.blockRangesToLoad, blockRange{h.Channel, h.Lows[i] / idsPerBlock, h.Highs[i] / idsPerBlock})
 		}
 	}
 }
 
-// tracks reports whether an event affects a tracked queue message: its arrival, change, first delivery,
+// affectsPending reports whether an event affects a tracked queue message: its arrival, change, first delivery,
 // dead-lettering, recovery or removal.
-func (f *fold) tracks(h *batchEvent) bool {
+func (f *statsAccumulator) affectsPending(h *batchEvent) bool {
 	switch h.Kind {
 	case eventstore.MessageCopied:
 		return h.Queue
@@ -131,23 +131,23 @@ func (f *fold) tracks(h *batchEvent) bool {
 	}
 }
 
-func (f *fold) touch(channel eventstore.ChannelID, at time.Time) *minute {
+func (f *statsAccumulator) ensureMinute(channel eventstore.ChannelID, at time.Time) *minuteStats {
 	key := minuteKey{channel, at.Unix() / 60}
 	if f.minutes[key] == nil {
-		f.minutes[key] = &minute{}
+		f.minutes[key] = &minuteStats{}
 	}
 	return f.minutes[key]
 }
 
-// fold counts the events of the batch.
-func (f *fold) fold(first []published, then []batchEvent) error {
+// applyEvents counts the events of the batch.
+func (f *statsAccumulator) applyEvents(first []publishGroup, then []batchEvent) error {
 	for i := range first {
 		p := &first[i]
-		m := f.touch(p.Channel, p.At)
+		m := f.ensureMinute(p.Channel, p.At)
 		m.counts[countPublished] += p.Count
 		f.totals.forChannel(p.Channel).Published += p.Count
 		for _, id := range p.IDs {
-			f.pending.put(m, p.Channel, id, entry{start: p.Start.UnixMicro()})
+			f.pending.put(m, p.Channel, id, pendingMessage{waitStartMicros: p.Start.UnixMicro()})
 		}
 	}
 	for i := range then {
@@ -158,32 +158,32 @@ func (f *fold) fold(first []published, then []batchEvent) error {
 	return nil
 }
 
-func (f *fold) applyEvent(h *batchEvent) error {
+func (f *statsAccumulator) applyEvent(h *batchEvent) error {
 	if h.Kind == eventstore.ChannelDeleted {
 		f.pending.removeChannel(h.Channel)
 		return nil
 	}
 	if h.Kind == eventstore.MessageAltered {
 		for _, id := range h.IDs {
-			f.pending.alter(h.Channel, id, h.Start.UnixMicro(), h.At.UnixMicro())
+			f.pending.setDueTime(h.Channel, id, h.Start.UnixMicro(), h.At.UnixMicro())
 		}
 		return nil
 	}
-	counter, counts := counterOf[h.Kind]
+	counter, counts := counterByKind[h.Kind]
 	if !counts {
 		return nil
 	}
 	if len(h.IDs) != h.Named {
 		return fmt.Errorf("event %d names a message that is NULL", h.Position)
 	}
-	m := f.touch(h.Channel, h.At)
-	m.counts[counter] += h.count()
-	f.totals.count(counter, h)
-	if !f.tracks(h) {
+	m := f.ensureMinute(h.Channel, h.At)
+	m.counts[counter] += h.messageCount()
+	f.totals.addEvent(counter, h)
+	if !f.affectsPending(h) {
 		return nil
 	}
-	for id := range h.ids() {
-		if err := f.move(m, h, id); err != nil {
+	for id := range h.messageIDs() {
+		if err := f.applyToMessage(m, h, id); err != nil {
 			return err
 		}
 	}
@@ -195,22 +195,22 @@ func (f *fold) applyEvent(h *batchEvent) error {
 	return nil
 }
 
-// move applies an event to one of its messages.
-func (f *fold) move(m *minute, h *batchEvent, id int64) error {
+// applyToMessage applies an event to one of its messages.
+func (f *statsAccumulator) applyToMessage(m *minuteStats, h *batchEvent, id int64) error {
 	switch h.Kind {
 	case eventstore.MessageCopied:
-		f.pending.put(m, h.Channel, id, entry{start: h.Start.UnixMicro()})
+		f.pending.put(m, h.Channel, id, pendingMessage{waitStartMicros: h.Start.UnixMicro()})
 	case eventstore.MessageDelivered:
-		if start, first := f.pending.deliver(h.Channel, id, h.At.UnixMicro()); first {
-			return m.firstDelivery.add(h.At.UnixMicro() - start)
+		if start, first := f.pending.recordDelivery(h.Channel, id, h.At.UnixMicro()); first {
+			return m.firstDeliveryLatency.add(h.At.UnixMicro() - start)
 		}
 	case eventstore.MessageAcked:
 		e := f.pending.remove(m, h.Channel, id)
 		if e.leasedAt > 0 {
-			f.totals.forChannel(h.Channel).process(h.At.Sub(time.UnixMicro(e.leasedAt)))
+			f.totals.forChannel(h.Channel).recordProcessingTime(h.At.Sub(time.UnixMicro(e.leasedAt)))
 		}
-		if e.start > 0 {
-			return m.ack.add(h.At.UnixMicro() - e.start)
+		if e.waitStartMicros > 0 {
+			return m.ackLatency.add(h.At.UnixMicro() - e.waitStartMicros)
 		}
 	case eventstore.MessageDeadLettered, eventstore.MessageRecovered:
 		f.pending.setDead(m, h.Channel, id, h.Kind == eventstore.MessageDeadLettered)

@@ -23,7 +23,7 @@ select m.channel_id,
        m.data
 from unnest($2::integer[], $3::bigint[]) k (channel, block)
 join leat.pending_messages m on m.generation = $1 and m.channel_id = k.channel and m.block = k.block`
-	loadSpanSQL = `-- async.loadSpan
+	loadBlockRangeSQL = `-- async.loadSpan
 select m.channel_id,
        m.block,
        m.data
@@ -34,7 +34,7 @@ where m.generation = $1
 )
 
 // load reads the rows that the batch changes, if they exist.
-func (f *fold) load(ctx context.Context, tx pgx.Tx, generation int) error {
+func (f *statsAccumulator) load(ctx context.Context, tx pgx.Tx, generation int) error {
 	queries := &pgx.Batch{}
 	channels, minutes := f.minuteKeys()
 	queries.Queue(loadMinutesSQL, generation, channels, minutes).Query(f.loadMinutes)
@@ -42,13 +42,13 @@ func (f *fold) load(ctx context.Context, tx pgx.Tx, generation int) error {
 	if len(blocks) > 0 {
 		queries.Queue(loadPendingSQL, generation, channels, blocks).Query(f.loadBlocks)
 	}
-	for _, s := range f.spans {
-		queries.Queue(loadSpanSQL, generation, s.channel, s.low, s.high).Query(f.loadBlocks)
+	for _, s := range f.blockRangesToLoad {
+		queries.Queue(loadBlockRangeSQL, generation, s.channel, s.low, s.high).Query(f.loadBlocks)
 	}
 	return tx.SendBatch(ctx, queries).Close()
 }
 
-func (f *fold) minuteKeys() (channels []eventstore.ChannelID, minutes []time.Time) {
+func (f *statsAccumulator) minuteKeys() (channels []eventstore.ChannelID, minutes []time.Time) {
 	for key := range f.minutes {
 		channels = append(channels, key.channel)
 		minutes = append(minutes, key.time())
@@ -58,7 +58,7 @@ func (f *fold) minuteKeys() (channels []eventstore.ChannelID, minutes []time.Tim
 
 func (k minuteKey) time() time.Time { return time.Unix(k.minute*60, 0).UTC() }
 
-func (f *fold) blockKeys() (channels []eventstore.ChannelID, blocks []int64) {
+func (f *statsAccumulator) blockKeys() (channels []eventstore.ChannelID, blocks []int64) {
 	for key := range f.pending {
 		channels = append(channels, key.channel)
 		blocks = append(blocks, key.block)
@@ -66,7 +66,7 @@ func (f *fold) blockKeys() (channels []eventstore.ChannelID, blocks []int64) {
 	return channels, blocks
 }
 
-func (f *fold) loadMinutes(rows pgx.Rows) error {
+func (f *statsAccumulator) loadMinutes(rows pgx.Rows) error {
 	var (
 		key   minuteKey
 		first []byte
@@ -74,21 +74,21 @@ func (f *fold) loadMinutes(rows pgx.Rows) error {
 	)
 	_, err := pgx.ForEachRow(rows, []any{&key.channel, &key.minute, &first, &ack}, func() error {
 		m := f.minutes[key]
-		if err := m.firstDelivery.load(first); err != nil {
+		if err := m.firstDeliveryLatency.load(first); err != nil {
 			return err
 		}
-		return m.ack.load(ack)
+		return m.ackLatency.load(ack)
 	})
 	return err
 }
 
-func (f *fold) loadBlocks(rows pgx.Rows) error {
+func (f *statsAccumulator) loadBlocks(rows pgx.Rows) error {
 	var (
 		key  blockKey
 		data []byte
 	)
 	_, err := pgx.ForEachRow(rows, []any{&key.channel, &key.block, &data}, func() error {
-		b := &block{entries: map[int64]entry{}, stored: true}
+		b := &pendingBlock{entries: map[int64]pendingMessage{}, stored: true}
 		f.pending[key] = b
 		return b.decode(key.block, data)
 	})
@@ -135,7 +135,7 @@ select $1, u.*
 from unnest($2::integer[], $3::bigint[], $4::bytea[]) u
 on conflict (generation, channel_id, block) do update
 set data = excluded.data`
-	emptyPendingSQL = `-- async.emptyPending
+	deleteEmptyBlocksSQL = `-- async.emptyPending
 delete from leat.pending_messages m
 using unnest($2::integer[], $3::bigint[]) k (channel, block)
 where m.generation = $1
@@ -157,22 +157,22 @@ where m.generation = $1
 )
 
 // save writes the changed rows.
-func (f *fold) save(ctx context.Context, tx pgx.Tx, generation int) error {
+func (f *statsAccumulator) save(ctx context.Context, tx pgx.Tx, generation int) error {
 	queries := &pgx.Batch{}
 	f.saveMinutes(queries, generation)
 	f.totals.save(queries, generation)
 	f.savePending(queries, generation)
-	if len(f.deleted) > 0 {
-		queries.Queue(deleteChannelSQL, generation, f.deleted)
+	if len(f.deletedChannels) > 0 {
+		queries.Queue(deleteChannelSQL, generation, f.deletedChannels)
 	}
 	return tx.SendBatch(ctx, queries).Close()
 }
 
-func (f *fold) saveMinutes(queries *pgx.Batch, generation int) {
+func (f *statsAccumulator) saveMinutes(queries *pgx.Batch, generation int) {
 	var (
 		channels []eventstore.ChannelID
 		minutes  []time.Time
-		counts   [counters][]int64
+		counts   [numCounters][]int64
 		first    [][]byte
 		acks     [][]byte
 	)
@@ -182,8 +182,8 @@ func (f *fold) saveMinutes(queries *pgx.Batch, generation int) {
 		for c, n := range m.counts {
 			counts[c] = append(counts[c], n)
 		}
-		first = append(first, m.firstDelivery.bytes())
-		acks = append(acks, m.ack.bytes())
+		first = append(first, m.firstDeliveryLatency.bytes())
+		acks = append(acks, m.ackLatency.bytes())
 	}
 	if len(channels) == 0 {
 		return
@@ -193,10 +193,10 @@ func (f *fold) saveMinutes(queries *pgx.Batch, generation int) {
 		args = append(args, column)
 	}
 	queries.Queue(saveMinutesSQL, append(args, first, acks)...)
-	queries.Queue(saveDepthsSQL, generation, channels, counts[countWaiting], counts[countDead])
+	queries.Queue(saveDepthsSQL, generation, channels, counts[countWaitingDelta], counts[countDeadDelta])
 }
 
-func (f *fold) savePending(queries *pgx.Batch, generation int) {
+func (f *statsAccumulator) savePending(queries *pgx.Batch, generation int) {
 	var channels, emptyChannels []eventstore.ChannelID
 	var blocks, empty []int64
 	var data [][]byte
@@ -214,6 +214,6 @@ func (f *fold) savePending(queries *pgx.Batch, generation int) {
 		queries.Queue(savePendingSQL, generation, channels, blocks, data)
 	}
 	if len(empty) > 0 {
-		queries.Queue(emptyPendingSQL, generation, emptyChannels, empty)
+		queries.Queue(deleteEmptyBlocksSQL, generation, emptyChannels, empty)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"leat/eventstore"
 )
 
-// total is what a batch adds to a row of leat.channel_totals.
-type total struct {
+// channelTotals is what a batch adds to a row of leat.channel_totals.
+type channelTotals struct {
 	Channel           eventstore.ChannelID    `json:"channel_id"`
 	Published         int64                   `json:"published"`
 	Delivered         int64                   `json:"delivered"`
@@ -23,19 +23,19 @@ type total struct {
 	ProcessingSeconds float64                 `json:"processing_seconds"`
 }
 
-// totals holds a batch's increments by channel.
-type totals map[eventstore.ChannelID]*total
+// totalsByChannel holds a batch's increments by channel.
+type totalsByChannel map[eventstore.ChannelID]*channelTotals
 
-func (all totals) forChannel(channel eventstore.ChannelID) *total {
+func (all totalsByChannel) forChannel(channel eventstore.ChannelID) *channelTotals {
 	if all[channel] == nil {
-		all[channel] = &total{Channel: channel, DeadLettered: map[string]int64{}, Processed: map[time.Duration]int64{}}
+		all[channel] = &channelTotals{Channel: channel, DeadLettered: map[string]int64{}, Processed: map[time.Duration]int64{}}
 	}
 	return all[channel]
 }
 
-// count adds an event to the total that corresponds to a per-minute counter.
-func (all totals) count(c counter, h *batchEvent) {
-	switch n := h.count(); {
+// addEvent adds an event to the total that corresponds to a per-minute counter.
+func (all totalsByChannel) addEvent(c counter, h *batchEvent) {
+	switch n := h.messageCount(); {
 	case c == countCopied:
 		all.forChannel(h.Channel).Published += n
 	case c == countDelivered:
@@ -51,14 +51,14 @@ func (all totals) count(c counter, h *batchEvent) {
 	}
 }
 
-// process counts the time from a delivery to its ack. A clock may go back a little, so a negative time counts as 0.
-func (t *total) process(took time.Duration) {
-	t.Processed[upperBound(took)]++
+// recordProcessingTime counts the time from a delivery to its ack. A clock may go back a little, so a negative time counts as 0.
+func (t *channelTotals) recordProcessingTime(took time.Duration) {
+	t.Processed[bucketUpperBound(took)]++
 	t.ProcessingSeconds += max(took, 0).Seconds()
 }
 
-// upperBound rounds up to 1, 2.5 or 5 times a power of ten, from 1 ms on. Readers can use any of these as buckets.
-func upperBound(d time.Duration) time.Duration {
+// bucketUpperBound rounds up to 1, 2.5 or 5 times a power of ten, from 1 ms on. Readers can use any of these as buckets.
+func bucketUpperBound(d time.Duration) time.Duration {
 	power := time.Millisecond
 	for ; power < time.Second*1e8; power *= 10 {
 		for _, bound := range [...]time.Duration{power, power * 5 / 2, power * 5} {
@@ -89,7 +89,7 @@ set published = t.published + excluded.published,
         select coalesce(jsonb_object_agg(e.key, e.value::bigint + coalesce((t.processed -> e.key)::bigint, 0)), '{}')
         from jsonb_each(excluded.processed) e)`
 
-func (all totals) save(queries *pgx.Batch, generation int) {
+func (all totalsByChannel) save(queries *pgx.Batch, generation int) {
 	if len(all) > 0 {
 		queries.Queue(saveTotalsSQL, generation, slices.Collect(maps.Values(all)))
 	}

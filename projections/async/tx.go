@@ -32,14 +32,14 @@ set local jit = off`
 
 // BeginTx begins the transaction of one batch.
 func (b txBeginner) BeginTx(ctx context.Context, _ *sql.TxOptions) (wsql.Tx, error) {
-	l := &outcome{}
+	l := &batchOutcome{}
 	b.runner.outcome = l
 	tx, err := b.runner.Pool.BeginTx(ctx, pgx.TxOptions{BeginQuery: beginSQL})
 	if err != nil {
 		return nil, fmt.Errorf("begin batch: %w", err)
 	}
 	t := &batchTx{ctx: ctx, runner: b.runner, tx: tx, outcome: l}
-	if err := b.runner.step(ctx, tx, stepBegun); err != nil {
+	if err := b.runner.callStepHook(ctx, tx, stepBegun); err != nil {
 		return nil, errors.Join(err, t.Rollback())
 	}
 	return t, nil
@@ -50,7 +50,7 @@ func (b txBeginner) BeginTx(ctx context.Context, _ *sql.TxOptions) (wsql.Tx, err
 type batchTx struct {
 	ctx     context.Context //nolint:containedctx // Commit and Rollback of the interface have no context
 	runner  *runner
-	outcome *outcome
+	outcome *batchOutcome
 
 	mu              sync.Mutex
 	tx              pgx.Tx
@@ -58,8 +58,8 @@ type batchTx struct {
 	ended           bool
 }
 
-// errEnded is returned to a handler that starts after its transaction has ended.
-var errEnded = errors.New("the transaction of the batch has ended")
+// errTxEnded is returned to a handler that starts after its transaction has ended.
+var errTxEnded = errors.New("the transaction of the batch has ended")
 
 // runHandler runs the batch handler f in the transaction, and saves its error for the subscriber's next statement to report.
 // A nack would not do, because Watermill would just redeliver the batch in the same transaction.
@@ -70,7 +70,7 @@ func (t *batchTx) runHandler(f func(pgx.Tx) error) {
 		return
 	}
 	if err := f(t.tx); err != nil {
-		t.outcome.fail(err)
+		t.outcome.recordError(err)
 	}
 }
 
@@ -79,10 +79,10 @@ func (t *batchTx) ExecContext(ctx context.Context, query string, args ...any) (w
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {
-		return nil, errEnded
+		return nil, errTxEnded
 	}
-	if t.outcome.problem != nil {
-		return nil, t.outcome.problem
+	if t.outcome.firstErr != nil {
+		return nil, t.outcome.firstErr
 	}
 	tag, err := t.tx.Exec(ctx, query, args...)
 	if err == nil && tag.RowsAffected() != int64(len(t.outcome.batch.targets)) {
@@ -92,7 +92,7 @@ func (t *batchTx) ExecContext(ctx context.Context, query string, args ...any) (w
 		return nil, err
 	}
 	t.checkpointMoved = true
-	if err := t.runner.step(ctx, t.tx, stepMoved); err != nil {
+	if err := t.runner.callStepHook(ctx, t.tx, stepAfterCheckpoint); err != nil {
 		return nil, err
 	}
 	return wsql.PgxResult{CommandTag: tag}, nil
@@ -113,18 +113,18 @@ func (t *batchTx) Commit() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {
-		return errEnded
+		return errTxEnded
 	}
 	t.ended = true
 	if !t.checkpointMoved {
 		return t.tx.Rollback(context.WithoutCancel(t.ctx))
 	}
 	if err := t.tx.Commit(t.ctx); err != nil {
-		t.outcome.fail(fmt.Errorf("commit batch: %w", err))
+		t.outcome.recordError(fmt.Errorf("commit batch: %w", err))
 		return err
 	}
-	if err := t.runner.step(t.ctx, nil, stepCommitted); err != nil {
-		t.outcome.fail(err)
+	if err := t.runner.callStepHook(t.ctx, nil, stepCommitted); err != nil {
+		t.outcome.recordError(err)
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func (t *batchTx) Rollback() error {
 // batchRows records the error that ended the iteration, because the subscriber never checks it.
 type batchRows struct {
 	pgx.Rows
-	outcome *outcome
+	outcome *batchOutcome
 }
 
 // Next returns false at the end, and after an error.
@@ -152,7 +152,7 @@ func (r *batchRows) Next() bool {
 		return true
 	}
 	if err := r.Err(); err != nil {
-		r.outcome.fail(fmt.Errorf("fetch batch: %w", err))
+		r.outcome.recordError(fmt.Errorf("fetch batch: %w", err))
 	}
 	return false
 }

@@ -32,7 +32,7 @@ order by d.channel_id
 limit $4`
 
 const verifyFailuresSQL = `-- async.verifyFailures
-with log as (` + failingKeysOfLog + failingKeysTail + `
+with log as (` + failingKeysChunkedHeadSQL + failingKeysTailSQL + `
 ), view as (
     select generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message
     from leat.failing_keys
@@ -108,11 +108,11 @@ with log as (
     select 0 as channel_id, cause, effect from leat.message_causes where generation = $1
 )` + differencesSQL
 
-var verifiers = map[Projection]string{
+var verifySQLByProjection = map[Projection]string{
 	Statistics{}: verifyStatisticsSQL, Consumers{}: verifyConsumersSQL, Failures{}: verifyFailuresSQL, Causes{}: verifyCausesSQL,
 }
 
-const comparableSQL = `-- async.comparable
+const verifiableGenerationSQL = `-- async.comparable
 select p.generation, p.position
 from leat.projections p
 where p.name = $1 and p.version = $2 and p.state = 'live'
@@ -151,12 +151,12 @@ func verify(ctx context.Context, tx pgx.Tx, p Projection, limit int) ([]Differen
 		return nil, err
 	}
 	var r Range
-	if err := tx.QueryRow(ctx, comparableSQL, p.Name(), p.Version()).Scan(&r.Generation, &r.UpTo); errors.Is(err, pgx.ErrNoRows) {
+	if err := tx.QueryRow(ctx, verifiableGenerationSQL, p.Name(), p.Version()).Scan(&r.Generation, &r.UpTo); errors.Is(err, pgx.ErrNoRows) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
 	}
-	rows, err := tx.Query(ctx, verifiers[p], r.Generation, r.After, r.UpTo, limit, p.Name())
+	rows, err := tx.Query(ctx, verifySQLByProjection[p], r.Generation, r.After, r.UpTo, limit, p.Name())
 	if err != nil {
 		return nil, err
 	}
