@@ -57,7 +57,7 @@ func (q *Queries) User(ctx context.Context, name string) (User, error) {
 	if err != nil {
 		return User{}, wrap(err, "look at user %s", name)
 	}
-	user, err := optionalRow(rows, pgx.RowToStructByPos[User], none)
+	user, err := rowOrNotFound(rows, pgx.RowToStructByPos[User], none)
 	return user, wrap(err, "look at user %s", name)
 }
 

@@ -20,8 +20,8 @@ const (
 // maxAncestors limits the length of the path from a message to its origin.
 const maxAncestors = 1000
 
-// beginning describes how a message entered its channel: by a publish, or as a copy.
-type beginning struct {
+// messageCreation describes how a message entered its channel: by a publish, or as a copy.
+type messageCreation struct {
 	ID         eventstore.MessageID
 	Origin     eventstore.MessageID // the originally published message; the message's own ID unless it is a copy
 	Parent     eventstore.MessageID // the message that it copies or corrects; otherwise 0
@@ -43,12 +43,12 @@ type beginning struct {
 	archived bool // its event is in the archive
 }
 
-// isOutsideQueue reports whether the message is in an exchange or a stream, where messages are never acked.
-func (b *beginning) isOutsideQueue() bool { return b.Exchange || b.Offset != nil }
+// inExchangeOrStream reports whether the message is in an exchange or a stream, where messages are never acked.
+func (b *messageCreation) inExchangeOrStream() bool { return b.Exchange || b.Offset != nil }
 
-// beginningSQL finds the publish or copy event that created the message m.id. The ID of a copy, unlike that of a
+// creationEventSQL finds the publish or copy event that created the message m.id. The ID of a copy, unlike that of a
 // published message, is never the position of an event.
-const beginningSQL = `
+const creationEventSQL = `
     select m.id,
            e.position,
            e.at,
@@ -74,11 +74,11 @@ const beginningSQL = `
     ) n (place)
     where not leat_core.forgotten(m.id) @> m.id`
 
-const beginningsSQL = `-- queries.beginnings
+const creationsWithAncestorsSQL = `-- queries.beginnings
 with recursive path as (
     select b.*, 0 as up
     from unnest($1::bigint[]) m (id)
-    cross join lateral (` + beginningSQL + `
+    cross join lateral (` + creationEventSQL + `
     ) b
     union all
     select b.*, m.up + 1
@@ -88,7 +88,7 @@ with recursive path as (
         where p.parent is not null
           and p.up < $2
     ) m (id, up)
-    cross join lateral (` + beginningSQL + `
+    cross join lateral (` + creationEventSQL + `
     ) b
 )
 select p.id,
@@ -114,21 +114,21 @@ left join lateral (select * from leat.streams s where s.channel_id = c.id offset
 left join lateral leat_core.event(p.routed) r on true
 order by p.up`
 
-func (l liveLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error) {
-	return queryWithGenericPlan(ctx, l.q.pool, scanBeginning, beginningsSQL, []int64{int64(id)}, steps, maxCopySearchPositions, maxCopySearchEvents)
+func (l liveLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]messageCreation, error) {
+	return queryWithGenericPlan(ctx, l.q.pool, scanCreation, creationsWithAncestorsSQL, []int64{int64(id)}, steps, maxCopySearchPositions, maxCopySearchEvents)
 }
 
-func (l liveLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error) {
-	return queryWithGenericPlan(ctx, l.q.pool, scanBeginning, beginningsSQL, int64s(ids), 0, maxCopySearchPositions, maxCopySearchEvents)
+func (l liveLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]messageCreation, error) {
+	return queryWithGenericPlan(ctx, l.q.pool, scanCreation, creationsWithAncestorsSQL, int64s(ids), 0, maxCopySearchPositions, maxCopySearchEvents)
 }
 
 // ancestry returns a message, the message it was copied from, and so on, up to the origin or the given number of steps.
-func (q *Queries) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error) {
+func (q *Queries) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]messageCreation, error) {
 	return q.source.ancestry(ctx, id, steps)
 }
 
-// beginning returns how a message entered its channel, or nil if the message does not exist.
-func (q *Queries) beginning(ctx context.Context, id eventstore.MessageID) (*beginning, error) {
+// findCreation returns how a message entered its channel, or nil if the message does not exist.
+func (q *Queries) findCreation(ctx context.Context, id eventstore.MessageID) (*messageCreation, error) {
 	found, err := q.ancestry(ctx, id, 0)
 	if err != nil || len(found) == 0 {
 		return nil, err
@@ -136,7 +136,7 @@ func (q *Queries) beginning(ctx context.Context, id eventstore.MessageID) (*begi
 	return &found[0], nil
 }
 
-func scanBeginning(row pgx.CollectableRow) (b beginning, err error) {
+func scanCreation(row pgx.CollectableRow) (b messageCreation, err error) {
 	err = row.Scan(&b.ID, &b.Origin, &b.Parent, &b.Cause, &b.Position, &b.Channel, &b.ChannelID, &b.Exchange, &b.Deleted,
 		&b.RoutingKey, &b.Priority, &b.At, &b.DueAt, &b.ExpiresAt, &b.Offset, &b.Trimmed, &b.CausedBy)
 	if b.Parent != 0 && b.Origin == b.ID {
@@ -145,7 +145,7 @@ func scanBeginning(row pgx.CollectableRow) (b beginning, err error) {
 	return b, err
 }
 
-// queryWithPlanSettings runs a query with the planner settings of plansSQL, and collects its rows.
+// queryWithPlanSettings runs a query with the planner settings of plannerSettingsSQL, and collects its rows.
 func queryWithPlanSettings[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	return queryInBatch(ctx, db, &pgx.Batch{}, scan, sql, args...)
 }
@@ -170,7 +170,7 @@ func queryWithGenericPlan[T any](ctx context.Context, db batcher, scan pgx.RowTo
 func queryInBatch[T any](
 	ctx context.Context, db batcher, batch *pgx.Batch, scan pgx.RowToFunc[T], sql string, args ...any,
 ) (list []T, err error) {
-	batch.Queue(plansSQL)
+	batch.Queue(plannerSettingsSQL)
 	batch.Queue(sql, args...).Query(func(rows pgx.Rows) (err error) {
 		list, err = pgx.CollectRows(rows, scan)
 		return err

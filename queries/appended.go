@@ -18,9 +18,9 @@ type Appended struct {
 	DeadLetteredIn []string
 }
 
-// appendedSQL looks up the messages of an earlier append by their dedup IDs. To find erased messages too, it also tries
+// appendedByDedupIDSQL looks up the messages of an earlier append by their dedup IDs. To find erased messages too, it also tries
 // the pseudonym of each ID, and skips the routing key check for them.
-const appendedSQL = `-- queries.Appended
+const appendedByDedupIDSQL = `-- queries.Appended
 with recursive stored (channel, erased, n, id, answer) as (
     select s.id, s.erased_until > clock_timestamp(), 0, null::bigint, null::jsonb from leat_core.versioned_stream($1) s
     union all
@@ -49,6 +49,6 @@ func (q *Queries) Appended(ctx context.Context, stream, key, id string) ([]Appen
 	if err := errors.Join(checkText("key", key), checkText("dedupId", id)); err != nil {
 		return nil, err
 	}
-	found, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Appended], appendedSQL, stream, key, id)
+	found, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Appended], appendedByDedupIDSQL, stream, key, id)
 	return found, wrap(err, "look up a dedup ID in stream %q", stream)
 }

@@ -27,12 +27,12 @@ type Archive struct {
 	FirstDamaged  string // the name of the oldest damaged file
 }
 
-// archiveSQL reads the state of archiving. An archiver run is due
+// archiveStatusSQL reads the state of archiving. An archiver run is due
 //   - when an event has waited for the archive interval. For a new archive, the interval is shortened to one second
 //     per file written so far, so that problems show up at once;
 //   - when a million positions are unarchived, or a log partition has ended, which retention may be waiting to drop;
 //   - after an erasure, and after a run that did not finish.
-const archiveSQL = `-- queries.Archive
+const archiveStatusSQL = `-- queries.Archive
 with lagging as materialized (
     select a.*, s.settled, clock_timestamp() - leat_core.first_to_seal(a.archived_to + 1, s.settled) as lag
     from leat.archiver a, lateral (select leat_core.settled_position() as settled where a.singleton offset 0) s
@@ -60,7 +60,7 @@ from lagging a`
 
 // Archive returns the state of continuous archiving, or nil if it is off.
 func (q *Queries) Archive(ctx context.Context) (*Archive, error) {
-	found, err := collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[Archive], archiveSQL)
+	found, err := collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[Archive], archiveStatusSQL)
 	if err != nil || len(found) == 0 {
 		return nil, wrap(err, "read the state of the archive")
 	}

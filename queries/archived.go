@@ -100,17 +100,17 @@ func arrivalDataOf(e *Event) (d arrivalData) {
 	return d
 }
 
-// arrivalsOf returns the messages that a publish or copy event adds to its channel. It leaves unset the fields that
+// creationsOf returns the messages that a publish or copy event adds to its channel. It leaves unset the fields that
 // describe the channel's state and why a copy was made.
-func arrivalsOf(e *Event, d *arrivalData) (list []beginning) {
-	b := beginning{Position: e.Position, Channel: e.Channel, At: e.At, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Offset: e.Offset}
+func creationsOf(e *Event, d *arrivalData) (list []messageCreation) {
+	b := messageCreation{Position: e.Position, Channel: e.Channel, At: e.At, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Offset: e.Offset}
 	b.Priority, b.RoutingKey = int(*cmp.Or(e.Priority, new(int16))), *cmp.Or(e.RoutingKey, new(""))
 	if e.Kind == eventstore.MessagePublished {
 		b.ID, b.Origin, b.Parent = eventstore.MessageID(e.Position), eventstore.MessageID(e.Position), d.Corrects
 		if b.CausedBy = d.CausedBy; b.Parent != 0 {
 			b.Cause = CauseCorrection
 		}
-		return []beginning{b}
+		return []messageCreation{b}
 	}
 	for i := 0; e.Kind == eventstore.MessageCopied && i < min(len(e.MessageIDs), len(e.OriginIDs)); i++ {
 		b.ID, b.Origin, b.Parent = e.MessageIDs[i], e.OriginIDs[i], e.OriginIDs[i]
@@ -129,7 +129,7 @@ func arrivalsOf(e *Event, d *arrivalData) (list []beginning) {
 }
 
 // fillChannelState fills in the state of a message's channel. It returns false if the message's history is incomplete.
-func (a *archivedLog) fillChannelState(ctx context.Context, b *beginning) (whole bool, err error) {
+func (a *archivedLog) fillChannelState(ctx context.Context, b *messageCreation) (whole bool, err error) {
 	if forgotten, err := a.archive.Forgotten(b.ID); forgotten || err != nil {
 		return false, err
 	}
@@ -152,8 +152,8 @@ func (a *archivedLog) fillChannelState(ctx context.Context, b *beginning) (whole
 	return true, nil
 }
 
-// beginning returns how a message entered its channel, or nil if it is not in the archive.
-func (a *archivedLog) beginning(ctx context.Context, id eventstore.MessageID) (*beginning, error) {
+// findCreation returns how a message entered its channel, or nil if it is not in the archive.
+func (a *archivedLog) findCreation(ctx context.Context, id eventstore.MessageID) (*messageCreation, error) {
 	var first *Event
 	err := a.archive.Naming([]eventstore.MessageID{id}, a.end, func(_ eventstore.MessageID, e *wire.Event) bool {
 		if kind := eventstore.Kind(e.Kind); kind == eventstore.MessagePublished || kind == eventstore.MessageCopied {
@@ -165,8 +165,8 @@ func (a *archivedLog) beginning(ctx context.Context, id eventstore.MessageID) (*
 		return nil, err
 	}
 	d := arrivalDataOf(first)
-	list := arrivalsOf(first, &d)
-	i := slices.IndexFunc(list, func(b beginning) bool { return b.ID == id })
+	list := creationsOf(first, &d)
+	i := slices.IndexFunc(list, func(b messageCreation) bool { return b.ID == id })
 	if i < 0 {
 		return nil, nil
 	}
@@ -184,9 +184,9 @@ func (a *archivedLog) beginning(ctx context.Context, id eventstore.MessageID) (*
 	return b, nil
 }
 
-func (a *archivedLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []beginning, err error) {
+func (a *archivedLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []messageCreation, err error) {
 	for id != 0 && len(path) <= steps {
-		b, err := a.beginning(ctx, id)
+		b, err := a.findCreation(ctx, id)
 		if b == nil {
 			return path, err
 		}
@@ -200,7 +200,7 @@ func (a *archivedLog) notFound(ctx context.Context, id eventstore.MessageID) err
 		return err
 	}
 	if a.recent != nil {
-		return noMessage(id)
+		return noSuchMessageError(id)
 	}
 	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the archive, which ends at position %d.", id, a.end)
 }
@@ -216,7 +216,7 @@ func (a *archivedLog) checkRetained(_ context.Context, p eventstore.Position) er
 
 // histories returns the events of the listed messages after a position. Per message, the limit applies separately to
 // republish events and to all other events.
-func (a *archivedLog) histories(ctx context.Context, list []beginning, after eventstore.Position, limit int) ([][]Event, error) {
+func (a *archivedLog) histories(ctx context.Context, list []messageCreation, after eventstore.Position, limit int) ([][]Event, error) {
 	type tally struct{ n, republished, others int }
 	all, tallies, ids := make([][]Event, len(list)), map[eventstore.MessageID]*tally{}, make([]eventstore.MessageID, len(list))
 	for n := range list {
@@ -247,7 +247,7 @@ func (a *archivedLog) histories(ctx context.Context, list []beginning, after eve
 
 // completeHistory extends a message's archived history with its erasure event and any newer events from the live log.
 func (a *archivedLog) completeHistory(
-	ctx context.Context, b *beginning, events []Event, erasure, after eventstore.Position, limit int,
+	ctx context.Context, b *messageCreation, events []Event, erasure, after eventstore.Position, limit int,
 ) ([]Event, error) {
 	if a.recent != nil {
 		later, err := a.recent.history(ctx, b, after, limit)
@@ -269,8 +269,8 @@ func (a *archivedLog) completeHistory(
 	return slices.CompactFunc(events, func(a, b Event) bool { return a.Position == b.Position }), nil
 }
 
-func (a *archivedLog) history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error) {
-	all, err := a.histories(ctx, []beginning{*b}, eventstore.Position(after), limit)
+func (a *archivedLog) history(ctx context.Context, b *messageCreation, after cursor, limit int) ([]Event, error) {
+	all, err := a.histories(ctx, []messageCreation{*b}, eventstore.Position(after), limit)
 	if err != nil {
 		return nil, err
 	}
@@ -278,9 +278,9 @@ func (a *archivedLog) history(ctx context.Context, b *beginning, after cursor, l
 }
 
 // checkHistory always succeeds, because an archive has no gaps.
-func (a *archivedLog) checkHistory(context.Context, *beginning, []Event) error { return nil }
+func (a *archivedLog) checkHistory(context.Context, *messageCreation, []Event) error { return nil }
 
-func (a *archivedLog) content(ctx context.Context, b *beginning, m *Message) (time.Time, error) {
+func (a *archivedLog) content(ctx context.Context, b *messageCreation, m *Message) (time.Time, error) {
 	origin, err := a.event(ctx, eventstore.Position(b.Origin))
 	if err != nil || origin == nil {
 		return time.Time{}, cmp.Or(err, a.notFound(ctx, b.Origin))
@@ -302,16 +302,18 @@ func (a *archivedLog) now(ctx context.Context) (time.Time, error) {
 	return time.Now(), nil
 }
 
-func (a *archivedLog) effects(context.Context) (effects, error) { return archivedEffects, nil }
+func (a *archivedLog) effects(context.Context) (transitionsByKind, error) {
+	return archivedTransitions, nil
+}
 
-// archivedEffects is a Go copy of leat.effects, which says what each kind of event does to a message, and never changes
+// archivedTransitions is a Go copy of leat.effects, which says what each kind of event does to a message, and never changes
 // (TestEffectsOfAnArchive).
 //
 // kinds: moves
-var archivedEffects = func() effects {
+var archivedTransitions = func() transitionsByKind {
 	ready, delayed, inFlight, dead := new(int16(0)), new(int16(1)), new(int16(2)), new(int16(3))
-	known := effects{}
-	for _, e := range []effect{
+	known := transitionsByKind{}
+	for _, e := range []stateTransition{
 		{eventstore.MessageDelivered, inFlight, new(1)},
 		{eventstore.MessageExtended, inFlight, new(0)},
 		{eventstore.MessageAltered, delayed, new(0)},

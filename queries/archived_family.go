@@ -9,7 +9,7 @@ import (
 	"leat/eventstore"
 )
 
-func (a *archivedLog) familyEvents(ctx context.Context, list []beginning, limit int) (rows []familyEvent, err error) {
+func (a *archivedLog) familyEvents(ctx context.Context, list []messageCreation, limit int) (rows []familyEvent, err error) {
 	now, err := a.now(ctx)
 	if err != nil {
 		return nil, err
@@ -17,15 +17,15 @@ func (a *archivedLog) familyEvents(ctx context.Context, list []beginning, limit 
 	all, err := a.histories(ctx, list, 0, limit)
 	for n, events := range all {
 		for i := range events {
-			rows = append(rows, familyEvent{Event: lineageFields(&events[i]), n: n + 1, now: now})
+			rows = append(rows, familyEvent{Event: withOnlyLineageFields(&events[i]), messageOrdinal: n + 1, now: now})
 		}
 	}
 	return rows, err
 }
 
-// lineageFields returns a copy of an archived event with only the fields that a lineage needs, as familyEventsSQL does for the
+// withOnlyLineageFields returns a copy of an archived event with only the fields that a lineage needs, as familyEventsSQL does for the
 // live log.
-func lineageFields(e *Event) Event {
+func withOnlyLineageFields(e *Event) Event {
 	b := eventstore.Event{
 		Position: e.Position, At: e.At, Kind: e.Kind, Delivery: e.Delivery, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Priority: e.Priority, Actor: e.Actor,
 	}
@@ -41,16 +41,16 @@ func lineageFields(e *Event) Event {
 }
 
 func (a *archivedLog) copies(
-	ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int,
-) (found []beginning, err error) {
-	made := map[eventstore.Position]map[eventstore.MessageID][]beginning{} // a cache, because many related messages share one message.routed event
+	ctx context.Context, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int,
+) (found []messageCreation, err error) {
+	made := map[eventstore.Position]map[eventstore.MessageID][]messageCreation{} // a cache, because many related messages share one message.routed event
 	for _, r := range routes {
-		if made[r.routed] == nil {
-			if made[r.routed], err = a.copiesBy(ctx, r.routed); err != nil {
+		if made[r.position] == nil {
+			if made[r.position], err = a.copiesByParent(ctx, r.position); err != nil {
 				return nil, err
 			}
 		}
-		for _, b := range made[r.routed][r.parent] {
+		for _, b := range made[r.position][r.parent] {
 			if b.ID <= after || slices.Contains(known, b.ID) {
 				continue
 			}
@@ -66,25 +66,25 @@ func (a *archivedLog) copies(
 	return found, nil
 }
 
-// copiesBy returns the copies that a message.routed event has made, by their parents and in order.
-func (a *archivedLog) copiesBy(ctx context.Context, p eventstore.Position) (map[eventstore.MessageID][]beginning, error) {
+// copiesByParent returns the copies that a message.routed event has made, by their parents and in order.
+func (a *archivedLog) copiesByParent(ctx context.Context, p eventstore.Position) (map[eventstore.MessageID][]messageCreation, error) {
 	routed, err := a.event(ctx, p)
 	if err != nil {
 		return nil, err
 	}
 	how := arrivalDataOf(routed)
-	var all []beginning
+	var all []messageCreation
 	for _, to := range how.To {
 		e, err := a.event(ctx, to)
 		if err != nil {
 			return nil, err
 		}
 		if d := arrivalDataOf(e); e != nil && e.Kind == eventstore.MessageCopied {
-			all = append(all, arrivalsOf(e, &d)...)
+			all = append(all, creationsOf(e, &d)...)
 		}
 	}
-	slices.SortFunc(all, func(a, b beginning) int { return cmp.Compare(a.ID, b.ID) })
-	copies := map[eventstore.MessageID][]beginning{}
+	slices.SortFunc(all, func(a, b messageCreation) int { return cmp.Compare(a.ID, b.ID) })
+	copies := map[eventstore.MessageID][]messageCreation{}
 	for _, b := range all {
 		b.Cause = how.Cause
 		copies[b.Parent] = append(copies[b.Parent], b)
@@ -92,8 +92,8 @@ func (a *archivedLog) copiesBy(ctx context.Context, p eventstore.Position) (map[
 	return copies, nil
 }
 
-func (a *archivedLog) pauses(_ context.Context, list []beginning) ([][]pause, error) {
-	pauses := make([][]pause, len(list))
+func (a *archivedLog) pauses(_ context.Context, list []messageCreation) ([][]pauseStateEvent, error) {
+	pauses := make([][]pauseStateEvent, len(list))
 	for n := range list {
 		c, err := a.archive.Channel(list[n].Channel, list[n].Position)
 		if err != nil {
@@ -106,18 +106,18 @@ func (a *archivedLog) pauses(_ context.Context, list []beginning) ([][]pause, er
 			if e.Position <= a.end && json.Unmarshal(e.Data, &data) == nil && data.Paused != nil {
 				shown := eventstore.Event{
 					Position: e.Position, At: e.At, Kind: eventstore.Kind(e.Kind), Actor: e.Actor,
-					Data: jsonbObject{"paused": objectOf(e.Data)["paused"]}.text(),
+					Data: jsonbObject{"paused": objectOf(e.Data)["paused"]}.marshal(),
 				}
-				pauses[n] = append(pauses[n], pause{Event{Event: shown}, *data.Paused})
+				pauses[n] = append(pauses[n], pauseStateEvent{Event{Event: shown}, *data.Paused})
 			}
 		}
 	}
 	return pauses, nil
 }
 
-func (a *archivedLog) beginnings(ctx context.Context, ids []eventstore.MessageID) (list []beginning, err error) {
+func (a *archivedLog) beginnings(ctx context.Context, ids []eventstore.MessageID) (list []messageCreation, err error) {
 	for _, id := range slices.Sorted(slices.Values(ids)) { // sorted, so that neighboring IDs are read from the same archive file blocks
-		b, err := a.beginning(ctx, id)
+		b, err := a.findCreation(ctx, id)
 		if err != nil {
 			return nil, err
 		}
@@ -128,7 +128,7 @@ func (a *archivedLog) beginnings(ctx context.Context, ids []eventstore.MessageID
 	return list, nil
 }
 
-func (a *archivedLog) effectIndex(context.Context) (effectFinder, bool, error) {
+func (a *archivedLog) effectIndex(context.Context) (causedMessageFinder, bool, error) {
 	return func(_ context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
 		return a.archive.Effects(causes, a.end, limit)
 	}, true, nil

@@ -26,7 +26,7 @@ func (a *archivedLog) findRange(ctx context.Context, f *EventsFilter) (all posit
 	if f.From > a.end+1 {
 		return all, eventstore.NewError(eventstore.PositionAhead, "The archive has not reached this position: its last position is %d.", a.end)
 	}
-	if f.beginsBefore(a.archive.First, 0) {
+	if f.startsBeforeLog(a.archive.First, 0) {
 		return all, a.checkRetained(ctx, 0)
 	}
 	if all = (positionRange{max(f.From, a.archive.First), a.end}); f.To > 0 {
@@ -62,13 +62,13 @@ func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all positionR
 // matcher evaluates a search filter on archived events, with the same conditions that findSQL applies to the live log.
 type matcher struct {
 	*FindFilter
-	log      *archivedLog
-	words    words
-	channels []string // nil: all
+	log         *archivedLog
+	searchTerms searchTerms
+	channels    []string // nil: all
 }
 
 func (a *archivedLog) matcher(ctx context.Context, f *FindFilter) (*matcher, error) {
-	m := &matcher{FindFilter: f, log: a, words: wordsOf(f.Text)}
+	m := &matcher{FindFilter: f, log: a, searchTerms: parseSearchTerms(f.Text)}
 	if f.Channels == nil {
 		return m, nil
 	}
@@ -89,8 +89,8 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 		return nil, nil
 	}
 	d := arrivalDataOf(e)
-	for _, b := range arrivalsOf(e, &d) {
-		if m.RoutingKey != nil && b.RoutingKey != *m.RoutingKey || m.log.recent.erases(b.Origin) {
+	for _, b := range creationsOf(e, &d) {
+		if m.RoutingKey != nil && b.RoutingKey != *m.RoutingKey || m.log.recent.isErased(b.Origin) {
 			continue
 		}
 		origin, headers, dedupID := e, e.Headers, d.DedupID
@@ -105,14 +105,14 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 				dedupID = arrivalDataOf(origin).DedupID
 			}
 		}
-		if m.DedupID != "" && (dedupID == nil || *dedupID != m.DedupID) || !m.Content.inHeaders(headers) || !m.Content.inPayload(origin.Payload) {
+		if m.DedupID != "" && (dedupID == nil || *dedupID != m.DedupID) || !m.Content.matchesHeaders(headers) || !m.Content.matchesPayload(origin.Payload) {
 			continue
 		}
 		h := hit{position: e.Position, id: b.ID}
-		if len(m.words) > 0 {
+		if len(m.searchTerms) > 0 {
 			h.metadata = searchableMetadata(&b, dedupID, headers)
 		}
-		if m.words.in(h.metadata, origin.Payload) && !m.alreadyReturned(h) {
+		if m.searchTerms.allOccurIn(h.metadata, origin.Payload) && !m.alreadyReturned(h) {
 			hits = append(hits, h)
 		}
 	}
@@ -128,7 +128,7 @@ func compareHits(a, b hit) int {
 }
 
 // searchableMetadata is the Go equivalent of searchableMetadataSQL: it builds the searchable metadata of a message.
-func searchableMetadata(b *beginning, dedupID *string, headers []byte) []byte {
+func searchableMetadata(b *messageCreation, dedupID *string, headers []byte) []byte {
 	lines := []string{b.ID.String(), b.Channel, b.RoutingKey}
 	if dedupID != nil {
 		lines = append(lines, *dedupID)
@@ -136,7 +136,7 @@ func searchableMetadata(b *beginning, dedupID *string, headers []byte) []byte {
 	return append([]byte(strings.Join(lines, "\n")+"\n"), headers...)
 }
 
-func (c *Content) inHeaders(headers []byte) bool {
+func (c *Content) matchesHeaders(headers []byte) bool {
 	for name, want := range c.Headers {
 		text, found := textAt(headers, name)
 		if !found {

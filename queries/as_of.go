@@ -22,15 +22,15 @@ type Moment struct {
 	At       time.Time
 }
 
-const nowSQL = `-- queries.now
+const logHeadAndTimeSQL = `-- queries.now
 select leat_core.settled_position(),
        s.last_value,
        clock_timestamp()
 from leat.position_seq s`
 
-// timeOfSQL returns the time of a log position. It takes the latest timestamp of the last 20 events up to there,
+// timeOfPositionSQL returns the time of a log position. It takes the latest timestamp of the last 20 events up to there,
 // because an event that waited for a lock is stamped too early.
-const timeOfSQL = `-- queries.timeOf
+const timeOfPositionSQL = `-- queries.timeOf
 select coalesce(max(e.at), 'epoch')
 from leat_core.events_before($1, 20) e`
 
@@ -38,16 +38,16 @@ from leat_core.events_before($1, 20) e`
 // of the log, or before its beginning. Like ReadLog, it waits for open transactions that may
 // append below the position.
 func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment, err error) {
-	settled, drawn, _, err := q.now(ctx)
+	settled, drawn, _, err := q.logHeadAndTime(ctx)
 	if err == nil && settled < p && p <= drawn {
-		_, err = q.log.Settle(ctx, p, time.Time{}, q.timeout)
+		_, err = q.log.Settle(ctx, p, time.Time{}, q.openTxTimeout)
 	}
 	switch {
 	case err != nil:
 	case p > drawn:
 		err = eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
 	default:
-		err = q.pool.QueryRow(ctx, timeOfSQL, p).Scan(&m.At)
+		err = q.pool.QueryRow(ctx, timeOfPositionSQL, p).Scan(&m.At)
 		m.Position = p
 		err = errors.Join(err, q.checkPositionRetained(ctx, p))
 	}
@@ -62,16 +62,16 @@ select coalesce(leat_core.position_until($1, $2), 0)`
 // MomentOf returns the moment for a time: the position of the last event at or before it. It rejects times in the
 // future or before the beginning of the log. Like ReadLog, it waits for open transactions that may append older events.
 func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err error) {
-	settled, drawn, now, err := q.now(ctx)
+	settled, drawn, now, err := q.logHeadAndTime(ctx)
 	if err == nil && at.After(now) {
 		err = eventstore.NewError(eventstore.PositionAhead, "That time is in the future: it is %s now.", now.UTC().Format(time.RFC3339Nano))
 	}
 	if err != nil {
 		return m, wrap(err, "find a time")
 	}
-	end, err := q.firstSince(ctx, at.Add(eventstore.ClockSlack), 1, settled+1)
+	end, err := q.firstPositionSince(ctx, at.Add(eventstore.ClockSlack), 1, settled+1)
 	if err == nil && end > settled && settled < drawn {
-		settled, err = q.log.Settle(ctx, drawn, at, q.timeout)
+		settled, err = q.log.Settle(ctx, drawn, at, q.openTxTimeout)
 		end = settled + 1
 	}
 	if err == nil {
@@ -89,17 +89,17 @@ func (q *Queries) checkPositionRetained(ctx context.Context, p eventstore.Positi
 	return q.checkRetained(ctx, p+1)
 }
 
-func (q *Queries) now(ctx context.Context) (settled, drawn eventstore.Position, now time.Time, err error) {
-	err = q.pool.QueryRow(ctx, nowSQL).Scan(&settled, &drawn, &now)
+func (q *Queries) logHeadAndTime(ctx context.Context) (settled, drawn eventstore.Position, now time.Time, err error) {
+	err = q.pool.QueryRow(ctx, logHeadAndTimeSQL).Scan(&settled, &drawn, &now)
 	return settled, drawn, now, err
 }
 
 // channelExistedSQL is true if channel c is $2 or, if $2 is null, if c existed at position $1.
 const channelExistedSQL = `c.id = any ((select leat_core.channels_at($1, $2))::integer[])`
 
-// reachesSQL reports whether the content of queues at position $1 can be reconstructed. That needs a usable snapshot,
+// canReconstructQueuesSQL reports whether the content of queues at position $1 can be reconstructed. That needs a usable snapshot,
 // or all events since the queues were declared, or a checkpoint that replaces the missing events.
-const reachesSQL = `-- queries.reaches
+const canReconstructQueuesSQL = `-- queries.reaches
 with queues as materialized (
     select c.id, c.epoch
     from leat.channels c
@@ -116,14 +116,14 @@ select leat_core.replay_base($1, array(select q.id from queues q)) is not null
              and $1 >= all (c.included)
              and not exists (select from leat.log_gaps g where g.high > c.position and g.low <= $1))`
 
-const knownFromSQL = `-- queries.knownFrom
+const reconstructableFromSQL = `-- queries.knownFrom
 select coalesce(least(
     (select max(c.position) from leat.checkpoints c),
     (select coalesce((leat_core.snapshot_before(null)).known_from, b.event) from leat.log_begin b where not exists (select from leat.log_gaps))), 0)`
 
-// checkHistoryReaches refuses a moment at which queues held messages that have left the log. With a
+// checkReconstructable refuses a moment at which queues held messages that have left the log. With a
 // channel it checks only that queue.
-func (q *Queries) checkHistoryReaches(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
+func (q *Queries) checkReconstructable(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
 	var (
 		all   bool
 		first eventstore.Position
@@ -133,10 +133,10 @@ func (q *Queries) checkHistoryReaches(ctx context.Context, m Moment, channel *ev
 	if err := q.checkPositionRetained(ctx, m.Position); err != nil {
 		return err
 	}
-	if err := q.pool.QueryRow(ctx, reachesSQL, m.Position, channel).Scan(&all); err != nil || all {
+	if err := q.pool.QueryRow(ctx, canReconstructQueuesSQL, m.Position, channel).Scan(&all); err != nil || all {
 		return err
 	}
-	if err := q.pool.QueryRow(ctx, knownFromSQL).Scan(&first); err != nil {
+	if err := q.pool.QueryRow(ctx, reconstructableFromSQL).Scan(&first); err != nil {
 		return err
 	}
 	e := eventstore.NewError(eventstore.EventsGone,
@@ -145,7 +145,7 @@ func (q *Queries) checkHistoryReaches(ctx context.Context, m Moment, channel *ev
 	return e
 }
 
-const settingsSQL = `-- queries.settings
+const checkSettingsKnownSQL = `-- queries.settings
 with older as materialized (
     select c.id
     from leat.log_begin b
@@ -165,11 +165,11 @@ from (
     group by e.channel_id
 ) x`
 
-// hasSettings returns events_gone if some channel's settings at moment m are unknown, because retention dropped their
+// checkSettingsKnown returns events_gone if some channel's settings at moment m are unknown, because retention dropped their
 // events and they have changed since. If channel is not nil, only that channel is checked.
-func (q *Queries) hasSettings(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
+func (q *Queries) checkSettingsKnown(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
 	var first eventstore.Position
-	if err := q.pool.QueryRow(ctx, settingsSQL, m.Position, channel).Scan(&first); err != nil || first == 0 {
+	if err := q.pool.QueryRow(ctx, checkSettingsKnownSQL, m.Position, channel).Scan(&first); err != nil || first == 0 {
 		return err
 	}
 	e := eventstore.NewError(eventstore.EventsGone,
@@ -195,7 +195,7 @@ func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channel
 	if err != nil {
 		return channelRef{}, err
 	}
-	return optionalRow(rows, pgx.RowToStructByPos[channelRef], missing)
+	return rowOrNotFound(rows, pgx.RowToStructByPos[channelRef], missing)
 }
 
 // queueAt returns the queue that had the name at the moment.
@@ -261,9 +261,9 @@ order by c.name`
 // ChannelsAsOf lists the queues and exchanges that existed at the moment, by name, with the
 // numbers of their messages.
 func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, error) {
-	err := q.checkHistoryReaches(ctx, m, nil)
+	err := q.checkReconstructable(ctx, m, nil)
 	if err == nil {
-		err = q.hasSettings(ctx, m, nil)
+		err = q.checkSettingsKnown(ctx, m, nil)
 	}
 	if err != nil {
 		return nil, wrap(err, "list channels as of %d", m.Position)
@@ -276,13 +276,13 @@ func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, 
 func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c ChannelStatus, err error) {
 	found, err := q.channelAt(ctx, name, m)
 	if err == nil && found.Kind == kindStream {
-		err = invalid("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
+		err = invalidFieldError("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
 	}
 	if err == nil {
-		err = q.checkHistoryReaches(ctx, m, &found.ID)
+		err = q.checkReconstructable(ctx, m, &found.ID)
 	}
 	if err == nil {
-		err = q.hasSettings(ctx, m, &found.ID)
+		err = q.checkSettingsKnown(ctx, m, &found.ID)
 	}
 	if err != nil {
 		return c, wrap(err, "look at channel %q as of %d", name, m.Position)
@@ -345,39 +345,39 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after keys
 		}
 		channel = &found.ID
 	}
-	if err := q.checkHistoryReaches(ctx, *f.AsOf, channel); err != nil {
+	if err := q.checkReconstructable(ctx, *f.AsOf, channel); err != nil {
 		return nil, err
 	}
 	return queryAsOf(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, nullIfEmpty(f.State),
-		after.number, after.text, limit+1)
+		after.sortNumber, after.sortText, limit+1)
 }
 
-// timeoutSQL sets the timeout of a point-in-time query and disables JIT. It also reads leat.events to lock it, so that
+// setupAsOfTxSQL sets the timeout of a point-in-time query and disables JIT. It also reads leat.events to lock it, so that
 // retention cannot drop events that later statements of the transaction need.
-const timeoutSQL = `-- queries.timeout
+const setupAsOfTxSQL = `-- queries.timeout
 select set_config('statement_timeout', $1, true), set_config('jit', 'off', true), (select true from only leat.events limit 1)`
 
 // queryAsOf runs a point-in-time query and collects its rows.
 func queryAsOf[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
-	err = q.readPast(ctx, m, func(tx pgx.Tx) (err error) {
+	err = q.withAsOfTx(ctx, m, func(tx pgx.Tx) (err error) {
 		list, err = collect(ctx, tx, scan, sql, args...)
 		return err
 	})
 	return list, err
 }
 
-// readPast runs statements that replay the log, one query at a time and with a statement timeout. A replay is slow
+// withAsOfTx runs statements that replay the log, one query at a time and with a statement timeout. A replay is slow
 // while an old log's snapshots are still being backfilled.
-func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) error) error {
+func (q *Queries) withAsOfTx(ctx context.Context, m Moment, read func(pgx.Tx) error) error {
 	select {
 	case q.asOfSemaphore <- struct{}{}:
 		defer func() { <-q.asOfSemaphore }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	err := q.fromLog(ctx, func(q *Queries) error {
+	err := q.runPreferringReplica(ctx, func(q *Queries) error {
 		err := pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-			if _, err := tx.Exec(ctx, timeoutSQL, strconv.FormatInt(asOfTimeout.Milliseconds(), 10)); err != nil {
+			if _, err := tx.Exec(ctx, setupAsOfTxSQL, strconv.FormatInt(asOfTimeout.Milliseconds(), 10)); err != nil {
 				return err
 			}
 			return read(tx)
@@ -397,10 +397,10 @@ func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) erro
 	return q.checkPositionRetained(ctx, m.Position)
 }
 
-const trimmedAtSQL = `-- queries.trimmedAt
+const firstOffsetAsOfSQL = `-- queries.trimmedAt
 select coalesce((select (e.data ->> 'firstOffset')::bigint from leat_core.last_events('{stream.trimmed}', array[$1::integer], $2) e), 0) > $3`
 
-const deletedAtSQL = `-- queries.deletedAt
+const isDeletedAsOfSQL = `-- queries.deletedAt
 select not exists (select from leat_core.rare_log('{channel.deleted}', $2, null, array[$1::integer]))`
 
 // MessageAsOf returns where a message was at the moment.
@@ -410,12 +410,12 @@ func (q *Queries) MessageAsOf(ctx context.Context, id eventstore.MessageID, m Mo
 }
 
 // rewindTo clears b.Deleted and b.Trimmed if the channel was deleted, or the message trimmed, only after moment m.
-func (b *beginning) rewindTo(ctx context.Context, q *Queries, m Moment) (err error) {
+func (b *messageCreation) rewindTo(ctx context.Context, q *Queries, m Moment) (err error) {
 	if b.Deleted {
-		err = q.pool.QueryRow(ctx, deletedAtSQL, b.ChannelID, m.Position).Scan(&b.Deleted)
+		err = q.pool.QueryRow(ctx, isDeletedAsOfSQL, b.ChannelID, m.Position).Scan(&b.Deleted)
 	}
 	if err == nil && b.Trimmed {
-		err = q.pool.QueryRow(ctx, trimmedAtSQL, b.ChannelID, m.Position, *b.Offset).Scan(&b.Trimmed)
+		err = q.pool.QueryRow(ctx, firstOffsetAsOfSQL, b.ChannelID, m.Position, *b.Offset).Scan(&b.Trimmed)
 	}
 	return err
 }

@@ -24,12 +24,12 @@ with page as (
         filter => row($10, ($7::text[])[1], ($7::text[])[2], ($7::text[])[3], $8, $9, null)) f
     where f.gone or (
       ($10 is null or f.routing_key = $10)
-      and ` + causeSQL + `
+      and ` + deadLetterCauseFilterSQL + `
       and ($8 is null or f.died_at >= $8)
       and ($9 is null or f.died_at < $9))
     order by f.id
     limit $3
-)` + shownMessagesSQL
+)` + selectPageMessagesSQL
 
 // messagesAsOf replays only a range of IDs after the cursor, and widens it until the page is full. So the total cost of
 // all pages is proportional to the queue's length.
@@ -39,19 +39,19 @@ func (q *Queries) messagesAsOf(
 	m := *f.AsOf
 	channel, err := q.queueAt(ctx, queue, m)
 	if err == nil {
-		err = q.checkHistoryReaches(ctx, m, &channel)
+		err = q.checkReconstructable(ctx, m, &channel)
 	}
 	if err != nil {
 		return nil, err
 	}
 	after = min(after, cursor(m.Position))
-	err = q.readPast(ctx, m, func(tx pgx.Tx) error {
+	err = q.withAsOfTx(ctx, m, func(tx pgx.Tx) error {
 		for wanted := int64(limit + 1); ; wanted *= 16 {
 			var end *eventstore.MessageID
 			err := tx.QueryRow(ctx, pageEndSQL, m.Position, channel, after, state, wanted).Scan(&end)
 			if err == nil {
-				rows, err = collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, pageBytes,
-					f.cause(), optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), f.RoutingKey, m.Position, m.At, end)
+				rows, err = collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, maxPageBytes,
+					f.deadLetterCauseArg(), optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), f.RoutingKey, m.Position, m.At, end)
 			}
 			if err != nil || end == nil || len(rows) > 0 && rows[0].total > limit {
 				return err

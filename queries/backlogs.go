@@ -29,9 +29,9 @@ type Backlog struct {
 const backlogsSQL = `-- queries.Backlogs
 with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
 
-// backlogFrontsSQL reads only the first runs of each priority and state, the newest dead letters, and in a FIFO queue
+// backlogsFromQueueHeadsSQL reads only the first runs of each priority and state, the newest dead letters, and in a FIFO queue
 // the first runs of the keys that are next, in flight or delayed.
-const backlogFrontsSQL = `-- queries.BacklogFronts
+const backlogsFromQueueHeadsSQL = `-- queries.BacklogFronts
 with runs as (
     select r.*
     from leat.channels c
@@ -74,7 +74,7 @@ with runs as (
 // a left join.
 const backlogsOfRunsSQL = `
 counts as materialized (
-    select r.channel_id, ` + countsSQL + `,
+    select r.channel_id, ` + messageCountColumnsSQL + `,
            sum(cardinality(r.ids)) filter (where r.state = ` + sqlDead + ` and r.died_at > statement_timestamp() - $1::interval) as new_dead,
            min(r.first_id) filter (where r.state = ` + sqlReady + ` and r.due_at is null) as first_ready,
            min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
@@ -127,12 +127,12 @@ func (q *Queries) Backlogs(ctx context.Context, recent time.Duration) ([]Backlog
 // BacklogFronts describes the backlogs of all queues at a bounded cost per queue. Unlike Backlogs, it reads only the
 // messages that have waited longest, so its counts are lower bounds.
 func (q *Queries) BacklogFronts(ctx context.Context, recent time.Duration) ([]Backlog, error) {
-	return q.backlogs(ctx, backlogFrontsSQL, recent)
+	return q.backlogs(ctx, backlogsFromQueueHeadsSQL, recent)
 }
 
 func (q *Queries) backlogs(ctx context.Context, sql string, recent time.Duration) (list []Backlog, err error) {
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, aggregatePlansSQL); err != nil {
+		if _, err := tx.Exec(ctx, preferHashAggregateSQL); err != nil {
 			return err
 		}
 		list, err = collect(ctx, tx, pgx.RowToStructByPos[Backlog], sql, recent)

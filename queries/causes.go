@@ -10,11 +10,11 @@ import (
 	"leat/eventstore"
 )
 
-// effectFinder returns the messages caused by any of the given messages, in ID order, up to limit.
-type effectFinder = func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
+// causedMessageFinder returns the messages caused by any of the given messages, in ID order, up to limit.
+type causedMessageFinder = func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
 
-// recentEvents is the maximum number of events that a reader scans itself when the projection lags.
-const recentEvents = 100_000
+// maxRecentCauseEvents is the maximum number of events that a reader scans itself when the projection lags.
+const maxRecentCauseEvents = 100_000
 
 const causesGenerationSQL = `(select p.generation from leat.projections p where p.name = 'causes' and p.state = 'live')`
 
@@ -38,7 +38,7 @@ from (
 cross join lateral (select unnest(leat_core.cause_ids(e.causes) || null::bigint)) c (id)
 where e.causes is not null or e.n = $1`
 
-const causedSQL = `-- queries.caused
+const causedMessagesSQL = `-- queries.caused
 select distinct e.effect
 from unnest($1::bigint[]) c (id)
 cross join lateral (
@@ -52,7 +52,7 @@ limit $2`
 
 // effectIndex returns a function that finds the messages caused by given messages. It combines the "causes" projection
 // with a scan of newer events. complete is false if the projection lags too far to scan them all.
-func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete bool, err error) {
+func (l liveLog) effectIndex(ctx context.Context) (find causedMessageFinder, complete bool, err error) {
 	recent := map[eventstore.MessageID][]eventstore.MessageID{}
 	_, err = queryWithGenericPlan(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
 		var causes, effects []eventstore.MessageID
@@ -61,9 +61,9 @@ func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete b
 			recent[causes[i]] = append(recent[causes[i]], effect)
 		}
 		return none, err
-	}, recentCausesSQL, recentEvents)
+	}, recentCausesSQL, maxRecentCauseEvents)
 	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
-		effects, err := queryWithGenericPlan(ctx, l.q.pool, pgx.RowTo[eventstore.MessageID], causedSQL, int64s(causes), limit)
+		effects, err := queryWithGenericPlan(ctx, l.q.pool, pgx.RowTo[eventstore.MessageID], causedMessagesSQL, int64s(causes), limit)
 		for _, id := range causes {
 			effects = append(effects, recent[id]...)
 		}
@@ -77,26 +77,26 @@ func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete b
 // it cannot pass, or it is slow or stopped.
 func (q *Queries) causesLagReason(ctx context.Context) (string, error) {
 	var indexed eventstore.Position
-	settled, drawn, _, err := q.now(ctx)
+	settled, drawn, _, err := q.logHeadAndTime(ctx)
 	if err == nil {
-		err = q.pool.QueryRow(ctx, causesIndexSQL).Scan(nil, &indexed)
+		err = q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(nil, &indexed)
 	}
 	if drawn-settled > settled-indexed {
-		return behindTransaction, err
+		return lagReasonTransaction, err
 	}
-	return behindProjection, err
+	return lagReasonProjection, err
 }
 
 // Effects returns the messages caused by any of the given messages, in ID order, up to limit. The error is busy if the
 // "causes" projection lags too far to find them all.
 func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, limit int) (effects []eventstore.MessageID, err error) {
-	err = q.fromPrimary(ctx, func(q *Queries) error {
+	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
 		find, complete, err := q.source.effectIndex(ctx)
 		if err != nil {
 			return err
 		}
 		if !complete {
-			if why, _ := q.causesLagReason(ctx); why == behindTransaction {
+			if why, _ := q.causesLagReason(ctx); why == lagReasonTransaction {
 				return eventstore.NewError(eventstore.Busy, "Not all effects can be found while a transaction that has published is open. leat doctor names it.")
 			}
 			return eventstore.NewError(eventstore.Busy, "The projection causes is too far behind to find all effects. leat projection list shows its lag.")

@@ -27,7 +27,7 @@ type ChannelStatus struct {
 	Consumers         *int64       // consumers connected to any broker; nil in a point-in-time query
 	Stream            StreamStatus // set only for a stream
 
-	rank int64 // sort key for paging
+	sortKey int64 // sort key for paging
 }
 
 // StreamStatus describes the messages of a stream.
@@ -69,7 +69,7 @@ type ChannelPage struct {
 // settings only of the channels in the page.
 const channelsSQL = `-- queries.Channels
 with counts as materialized (
-    select r.channel_id, ` + countsSQL + `
+    select r.channel_id, ` + messageCountColumnsSQL + `
     from leat.queue_runs r
     group by r.channel_id
 ), found as materialized (
@@ -121,7 +121,7 @@ order by p.rank,
 // The conditions repeat those of the partial indexes, so that the statement reads only the queue rows of this channel.
 const channelSQL = `-- queries.Channel
 with counts as materialized (
-    select r.channel_id, ` + countsSQL + `
+    select r.channel_id, ` + messageCountColumnsSQL + `
     from (
         select * from leat.queue_runs r where r.channel_id = $1 and r.state <= ` + sqlDelayed + `
         union all
@@ -135,7 +135,7 @@ select ` + channelStatusSQL + `
 where c.deleted_at is null
   and c.id = $1`
 
-const countsSQL = `sum(cardinality(r.ids)) filter (where r.state = ` + sqlReady + ` or (r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp())) as ready,
+const messageCountColumnsSQL = `sum(cardinality(r.ids)) filter (where r.state = ` + sqlReady + ` or (r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp())) as ready,
         sum(cardinality(r.ids)) filter (where r.state = ` + sqlDelayed + ` and r.due_at > statement_timestamp()) as delayed,
         sum(cardinality(r.ids)) filter (where r.state = ` + sqlDelayed + ` and r.deliveries > 0 and r.due_at > statement_timestamp()) as retrying,
         sum(cardinality(r.ids)) filter (where r.state = ` + sqlInFlight + `) as in_flight,
@@ -189,22 +189,22 @@ left join lateral (
     select e.at from leat_core.event(n.oldest_delivery) e limit 1
 ) v on true`
 
-// aggregatePlansSQL disables sorting for statements that aggregate all of leat.queue_runs, because hash aggregation is
+// preferHashAggregateSQL disables sorting for statements that aggregate all of leat.queue_runs, because hash aggregation is
 // much faster there.
-const aggregatePlansSQL = `-- queries.aggregatePlans
+const preferHashAggregateSQL = `-- queries.aggregatePlans
 select set_config('enable_sort', 'off', true)`
 
 // Channels lists channels.
 func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelPage, err error) {
 	switch {
 	case f.Limit < 0 || f.Limit > MaxLimit:
-		return page, invalid("limit", "must be from 1 to %d", MaxLimit)
+		return page, invalidFieldError("limit", "must be from 1 to %d", MaxLimit)
 	case f.Kind != "" && !slices.Contains([]string{kindQueue, kindStream, kindExchange}, f.Kind):
-		return page, invalid("kind", "must be queue, stream or exchange")
+		return page, invalidFieldError("kind", "must be queue, stream or exchange")
 	case f.Sort == "":
 		f.Sort = channelSorts[0]
 	case !slices.Contains(channelSorts, f.Sort):
-		return page, invalid("sort", "must be one of %s", strings.Join(channelSorts, ", "))
+		return page, invalidFieldError("sort", "must be one of %s", strings.Join(channelSorts, ", "))
 	}
 	if err := checkText("search", f.Search); err != nil {
 		return page, err
@@ -219,13 +219,13 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		limit = new(f.Limit + 1)
 	}
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, aggregatePlansSQL); err != nil {
+		if _, err := tx.Exec(ctx, preferHashAggregateSQL); err != nil {
 			return err
 		}
 		page.Channels, err = collect(ctx, tx, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
-			err = row.Scan(slices.Concat([]any{&page.Total}, page.Sum.counts(), []any{&c.rank}, c.columns())...)
+			err = row.Scan(slices.Concat([]any{&page.Total}, page.Sum.countScanTargets(), []any{&c.sortKey}, c.scanTargets())...)
 			return c, err
-		}, channelsSQL, int32s(f.Channels), nullIfEmpty(f.Search), nullIfEmpty(f.Kind), f.Sort, after.number, after.text, limit)
+		}, channelsSQL, int32s(f.Channels), nullIfEmpty(f.Search), nullIfEmpty(f.Kind), f.Sort, after.sortNumber, after.sortText, limit)
 		return err
 	})
 	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // an empty page has no row to carry the totals, so get them from the first page
@@ -236,7 +236,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 	if f.Limit > 0 && len(page.Channels) > f.Limit {
 		page.Channels = page.Channels[:f.Limit]
 		last := page.Channels[f.Limit-1]
-		page.Next = keysetCursor{last.rank, last.Name}.cursor(prefix)
+		page.Next = keysetCursor{last.sortKey, last.Name}.encode(prefix)
 	}
 	return page, wrap(err, "list channels")
 }
@@ -253,24 +253,24 @@ func (q *Queries) Channel(ctx context.Context, name string) (ChannelStatus, erro
 		if err != nil {
 			return err
 		}
-		channel, err = optionalRow(rows, scanChannel, channelNotFound(name))
+		channel, err = rowOrNotFound(rows, scanChannel, channelNotFound(name))
 		return err
 	})
 	return channel, wrap(err, "look at channel %q", name)
 }
 
-// counts returns the scan destinations for the message counts.
-func (c *ChannelStatus) counts() []any {
+// countScanTargets returns the scan destinations for the message counts.
+func (c *ChannelStatus) countScanTargets() []any {
 	return []any{&c.Ready, &c.Delayed, &c.Retrying, &c.InFlight, &c.Dead, &c.OpenCircuits, &c.OldestReadyAge, &c.OldestInFlightAge}
 }
 
-// columns returns the scan destinations for channelStatusSQL.
-func (c *ChannelStatus) columns() []any {
-	return slices.Concat(c.fields(), c.counts(), []any{&c.Full, &c.Consumers, &c.Stream.First, &c.Stream.End, &c.Stream.Bytes, &c.Stream.Points, &c.Stream.Closed})
+// scanTargets returns the scan destinations for channelStatusSQL.
+func (c *ChannelStatus) scanTargets() []any {
+	return slices.Concat(c.fields(), c.countScanTargets(), []any{&c.Full, &c.Consumers, &c.Stream.First, &c.Stream.End, &c.Stream.Bytes, &c.Stream.Points, &c.Stream.Closed})
 }
 
 func scanChannel(row pgx.CollectableRow) (c ChannelStatus, err error) {
-	err = row.Scan(c.columns()...)
+	err = row.Scan(c.scanTargets()...)
 	return c, err
 }
 
@@ -321,5 +321,5 @@ func findChannel(ctx context.Context, tx querier, name string) (channelRef, erro
 	if err != nil {
 		return channelRef{}, err
 	}
-	return optionalRow(rows, pgx.RowToStructByPos[channelRef], channelNotFound(name))
+	return rowOrNotFound(rows, pgx.RowToStructByPos[channelRef], channelNotFound(name))
 }

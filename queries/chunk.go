@@ -13,62 +13,62 @@ import (
 // How much of the log a LogReader reads by one statement. This bounds its memory, and the
 // number of round trips.
 const (
-	firstChunkRows = 64 // row limit of the first statement, when the size of the events is not known yet
-	chunkEvents    = 4096
-	chunkWeight    = 1 << 20  // bytes of payloads and lists that a statement should read
-	maxChunkBytes  = 16 << 20 // bytes after which a statement is aborted
+	firstChunkRows   = 64 // row limit of the first statement, when the size of the events is not known yet
+	maxChunkEvents   = 4096
+	targetChunkBytes = 1 << 20  // bytes of payloads and lists that a statement should read
+	maxChunkBytes    = 16 << 20 // bytes after which a statement is aborted
 )
 
 const eventsSQL = `-- queries.Events
 ` + selectEventsSQL + `
-    select e.*` + inOrderSQL + `
+    select e.*` + fromFilteredEventsSQL + `
     order by e.position
     limit $9
-) e` + namedSQL + `
+) e` + joinChannelSQL + `
 order by e.position`
 
-const eventsBackSQL = `-- queries.eventsBack
+const eventsDescSQL = `-- queries.eventsBack
 ` + selectEventsSQL + `
-    select e.*` + inOrderSQL + `
+    select e.*` + fromFilteredEventsSQL + `
     order by e.position desc
     limit $9
-) e` + namedSQL + `
+) e` + joinChannelSQL + `
 order by e.position desc`
 
 // batchEventsSQL reads the given channels' batch events (those that list message IDs) through the index events_batches;
-// see batchWindowSQL.
+// see batchWindowEndSQL.
 const batchEventsSQL = `-- queries.batchEvents
 ` + selectEventsSQL + `
     select b.*
     from unnest($5::integer[]) c (id)
     cross join lateral (
-        select e.*` + windowBatchesSQL + eventFilterSQL + `
+        select e.*` + fromBatchEventsSQL + eventFilterSQL + `
         order by e.channel_id, e.position
         limit $9
     ) b
     order by b.position
     limit $9
-) e` + namedSQL + `
+) e` + joinChannelSQL + `
 order by e.position`
 
-const batchEventsBackSQL = `-- queries.batchEventsBack
+const batchEventsDescSQL = `-- queries.batchEventsBack
 ` + selectEventsSQL + `
     select b.*
     from unnest($5::integer[]) c (id)
     cross join lateral (
-        select e.*` + windowBatchesSQL + eventFilterSQL + `
+        select e.*` + fromBatchEventsSQL + eventFilterSQL + `
         order by e.channel_id desc, e.position desc
         limit $9
     ) b
     order by b.position desc
     limit $9
-) e` + namedSQL + `
+) e` + joinChannelSQL + `
 order by e.position desc`
 
-const selectEventsSQL = `select ` + beforePayload + `case when $10 then e.payload end` + afterPayload + `
+const selectEventsSQL = `select ` + columnsBeforePayload + `case when $10 then e.payload end` + columnsAfterPayload + `
 from (`
 
-const inOrderSQL = `
+const fromFilteredEventsSQL = `
     from leat.events e
     where e.position between $1 and $2` + eventFilterSQL + `
       and ($5::integer[] is null or e.channel_id = any ($5))
@@ -82,36 +82,36 @@ const eventFilterSQL = `
       and ($7::text is null or leat_core.is_actor(e.actor, $7))
       and ($8::text is null or e.routing_key = $8)`
 
-const namedSQL = `
+const joinChannelSQL = `
 left join leat.channels c on c.id = e.channel_id`
 
-// chunk summarizes the events that a LogReader has read with one SQL statement.
-type chunk struct {
-	events, weight int
-	last           eventstore.Position
-	truncated      bool // the statement was ended early
+// chunkStats summarizes the events that a LogReader has read with one SQL statement.
+type chunkStats struct {
+	eventCount, sizeBytes int
+	last                  eventstore.Position
+	truncated             bool // the statement was ended early
 }
 
-// next returns the row limit for the next statement, given the limit of this one.
-func (c chunk) next(rows int) int {
-	if c.events == 0 {
+// nextRowLimit returns the row limit for the next statement, given the limit of this one.
+func (c chunkStats) nextRowLimit(rows int) int {
+	if c.eventCount == 0 {
 		return rows
 	}
-	wanted := c.events * chunkWeight / max(c.weight, 1)
-	return max(1, min(wanted, 4*rows, chunkEvents))
+	wanted := c.eventCount * targetChunkBytes / max(c.sizeBytes, 1)
+	return max(1, min(wanted, 4*rows, maxChunkEvents))
 }
 
-// read calls visit for up to limit events in the reader's current range of positions. If the rows are much larger than
+// readChunk calls visit for up to limit events in the reader's current range of positions. If the rows are much larger than
 // in earlier reads, it aborts the statement, which closes the connection.
-func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c chunk, err error) {
+func (r *LogReader) readChunk(ctx context.Context, limit int, visit func(*Event)) (c chunkStats, err error) {
 	sql := eventsSQL
 	switch {
-	case r.filter.onlyBatches() && r.filter.Backwards:
-		sql = batchEventsBackSQL
-	case r.filter.onlyBatches():
+	case r.filter.matchesOnlyBatchEvents() && r.filter.Backwards:
+		sql = batchEventsDescSQL
+	case r.filter.matchesOnlyBatchEvents():
 		sql = batchEventsSQL
 	case r.filter.Backwards:
-		sql = eventsBackSQL
+		sql = eventsDescSQL
 	}
 	f := &r.filter
 	// PostgreSQL plans the statement for its parameters each time. A general plan would
@@ -121,7 +121,7 @@ func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c 
 		pgx.QueryExecModeCacheDescribe, r.window.low, r.window.high, optionalTime(f.Since), optionalTime(f.Until),
 		int32s(r.channels), kindNames(f.Kinds), nullIfEmpty(f.Actor), f.RoutingKey, limit, !f.WithoutPayload,
 	}
-	if !f.onlyBatches() {
+	if !f.matchesOnlyBatchEvents() {
 		args = append(args, nullIfEmpty(f.DedupID), r.candidates)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -131,17 +131,17 @@ func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c 
 		return c, err
 	}
 	defer rows.Close()
-	targets := r.row.targets()
+	targets := r.row.scanTargets()
 	for rows.Next() {
 		if err := rows.Scan(targets...); err != nil {
 			return c, err
 		}
 		e := r.row.event()
 		visit(e)
-		c.events++
-		c.weight += e.weight()
+		c.eventCount++
+		c.sizeBytes += e.variableSizeBytes()
 		c.last = e.Position
-		if c.weight >= r.maxBytes && c.events < limit {
+		if c.sizeBytes >= r.maxBytes && c.eventCount < limit {
 			c.truncated = true
 			cancel()
 			return c, nil
@@ -157,14 +157,14 @@ type eventRow struct {
 	delivery, offset, priority               pgtype.Int8
 	kind, key, payload, contentType, headers borrowedBytes
 	actor, data, channel                     borrowedBytes
-	messageIDs, ranges, originIDs            idList
+	messageIDs, messageRanges, originIDs     idList
 
 	result                     Event
 	deliveryValue              eventstore.Position
 	offsetValue                eventstore.Offset
 	priorityValue              int16
 	keyValue, contentTypeValue string
-	kinds                      map[string]eventstore.Kind
+	kindCache                  map[string]eventstore.Kind
 }
 
 // borrowedBytes has bytes of the connection's buffer. They are valid until the next row.
@@ -199,10 +199,10 @@ func (l *idList) ScanIndex(i int) any { return (*int64)(&(*l)[i]) }
 // ScanIndexType returns the type of the elements.
 func (l *idList) ScanIndexType() any { return new(int64) }
 
-func (r *eventRow) targets() []any {
+func (r *eventRow) scanTargets() []any {
 	return []any{
 		&r.position, &r.at, &r.kind, &r.channelID, &r.delivery, &r.offset, &r.dueAt, &r.expiresAt, &r.priority,
-		&r.key, &r.payload, &r.contentType, &r.headers, &r.actor, &r.messageIDs, &r.ranges, &r.originIDs, &r.data, &r.channel,
+		&r.key, &r.payload, &r.contentType, &r.headers, &r.actor, &r.messageIDs, &r.messageRanges, &r.originIDs, &r.data, &r.channel,
 	}
 }
 
@@ -244,21 +244,21 @@ func (r *eventRow) event() *Event {
 		r.contentTypeValue = reuseString(r.contentTypeValue, r.contentType)
 		e.ContentType = &r.contentTypeValue
 	}
-	for i := 0; i+1 < len(r.ranges); i += 2 {
-		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: r.ranges[i], Last: r.ranges[i+1]})
+	for i := 0; i+1 < len(r.messageRanges); i += 2 {
+		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: r.messageRanges[i], Last: r.messageRanges[i+1]})
 	}
 	return e
 }
 
 func (r *eventRow) kindOf() eventstore.Kind {
-	if kind, ok := r.kinds[string(r.kind)]; ok {
+	if kind, ok := r.kindCache[string(r.kind)]; ok {
 		return kind
 	}
-	if r.kinds == nil {
-		r.kinds = map[string]eventstore.Kind{}
+	if r.kindCache == nil {
+		r.kindCache = map[string]eventstore.Kind{}
 	}
 	kind := eventstore.Kind(r.kind)
-	r.kinds[string(kind)] = kind
+	r.kindCache[string(kind)] = kind
 	return kind
 }
 

@@ -70,7 +70,7 @@ limit $6`
 // Circuits lists circuits that are not closed, by queue and routing key. The second result
 // is the cursor of the next page, or "" on the last page. It works without the queue views.
 func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circuit, next string, err error) {
-	after, err := parseKeysetCursor(circuitsPrefix, f.Cursor)
+	after, err := parseKeysetCursor(circuitsCursorPrefix, f.Cursor)
 	if err != nil {
 		return nil, "", err
 	}
@@ -79,7 +79,7 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 		return nil, "", err
 	}
 	if f.State != "" && !slices.Contains(circuitStates, f.State) {
-		return nil, "", invalid("state", "must be open, halfOpen or closing")
+		return nil, "", invalidFieldError("state", "must be open, halfOpen or closing")
 	}
 	if f.RoutingKey != nil {
 		if err := checkText("routingKey", *f.RoutingKey); err != nil {
@@ -97,10 +97,10 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 	if len(page) > limit {
 		page = page[:limit]
 		last := page[limit-1]
-		next = keysetCursor{int64(last.ChannelID), last.RoutingKey}.cursor(circuitsPrefix)
+		next = keysetCursor{int64(last.ChannelID), last.RoutingKey}.encode(circuitsCursorPrefix)
 	}
 	if f.AsOf == nil {
-		err = q.countDead(ctx, page)
+		err = q.fillDeadLetterCounts(ctx, page)
 	}
 	return page, next, wrap(err, "list circuits")
 }
@@ -114,8 +114,8 @@ select (
 from unnest($1::integer[], $2::text[]) with ordinality k (channel_id, routing_key, n)
 order by k.n`
 
-// countDead sets the numbers of dead letters, unless the views are being rebuilt.
-func (q *Queries) countDead(ctx context.Context, page []Circuit) error {
+// fillDeadLetterCounts sets the numbers of dead letters, unless the views are being rebuilt.
+func (q *Queries) fillDeadLetterCounts(ctx context.Context, page []Circuit) error {
 	if len(page) == 0 {
 		return nil
 	}
@@ -137,10 +137,10 @@ func (q *Queries) countDead(ctx context.Context, page []Circuit) error {
 }
 
 func (q *Queries) circuitsNow(ctx context.Context, f CircuitsFilter, after keysetCursor, limit int) ([]Circuit, error) {
-	channel, err := q.filterChannel(ctx, f.Channel)
+	channel, err := q.optionalChannelID(ctx, f.Channel)
 	if err != nil {
 		return nil, err
 	}
 	return collect(ctx, q.pool, pgx.RowToStructByPos[Circuit], circuitsSQL,
-		channel, f.RoutingKey, nullIfEmpty(f.State), after.number, after.text, limit+1)
+		channel, f.RoutingKey, nullIfEmpty(f.State), after.sortNumber, after.sortText, limit+1)
 }

@@ -20,12 +20,12 @@ func correctionOf(data json.RawMessage) eventstore.MessageID {
 
 // addCorrections appends the messages that correct the given relatives to next, the following level of the lineage,
 // which already has their copies. If the lineage has reached its size limit, the relative gets a paging cursor instead.
-func (f *family) addCorrections(ctx context.Context, of []*lineageNode, next []beginning) ([]beginning, error) {
+func (f *family) addCorrections(ctx context.Context, of []*lineageNode, next []messageCreation) ([]messageCreation, error) {
 	for _, r := range of {
 		if r.correction == 0 || f.members[r.correction] != nil || r.NextCopies != "" {
 			continue
 		}
-		if len(next) >= f.remaining {
+		if len(next) >= f.capacityLeft {
 			last := r.ID
 			for _, b := range next {
 				if b.Parent == r.ID {

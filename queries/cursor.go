@@ -14,21 +14,21 @@ import (
 type cursor int64
 
 const (
-	cursorPrefix     = "1."
-	backCursorPrefix = "b." // for a list in reverse order
-	circuitsPrefix   = "k."
+	cursorPrefix         = "1."
+	backCursorPrefix     = "b." // for a list in reverse order
+	circuitsCursorPrefix = "k."
 )
 
-func (c cursor) String() string { return c.text(cursorPrefix) }
+func (c cursor) String() string { return c.encode(cursorPrefix) }
 
-func (c cursor) text(prefix string) string {
+func (c cursor) encode(prefix string) string {
 	return base64.RawURLEncoding.EncodeToString([]byte(prefix + strconv.FormatInt(int64(c), 10)))
 }
 
 // parseCursor parses the result of String. "" is the beginning.
-func parseCursor(s string) (cursor, error) { return parseCursorOf(cursorPrefix, s) }
+func parseCursor(s string) (cursor, error) { return parsePrefixedCursor(cursorPrefix, s) }
 
-func parseCursorOf(prefix, s string) (cursor, error) {
+func parsePrefixedCursor(prefix, s string) (cursor, error) {
 	if s == "" {
 		return 0, nil
 	}
@@ -36,44 +36,44 @@ func parseCursorOf(prefix, s string) (cursor, error) {
 	if err == nil {
 		if digits, ok := strings.CutPrefix(string(text), prefix); ok {
 			n, err := strconv.ParseInt(digits, 10, 64)
-			if c := cursor(n); err == nil && n > 0 && n < math.MaxInt64 && c.text(prefix) == s {
+			if c := cursor(n); err == nil && n > 0 && n < math.MaxInt64 && c.encode(prefix) == s {
 				return c, nil
 			}
 		}
 	}
-	return 0, invalid("cursor", "must be the nextCursor of an earlier page")
+	return 0, invalidFieldError("cursor", "must be the nextCursor of an earlier page")
 }
 
 // keysetCursor is a keyset pagination cursor: the number and text by which a page's last row is sorted.
 type keysetCursor struct {
-	number int64
-	text   string
+	sortNumber int64
+	sortText   string
 }
 
-// cursor encodes m as an opaque pagination cursor. The prefix identifies the sort order.
-func (m keysetCursor) cursor(prefix string) string {
-	return base64.RawURLEncoding.EncodeToString([]byte(prefix + strconv.FormatInt(m.number, 10) + "." + m.text))
+// encode encodes m as an opaque pagination cursor. The prefix identifies the sort order.
+func (m keysetCursor) encode(prefix string) string {
+	return base64.RawURLEncoding.EncodeToString([]byte(prefix + strconv.FormatInt(m.sortNumber, 10) + "." + m.sortText))
 }
 
 // parseKeysetCursor decodes a pagination cursor into the sort key of the previous page's last row. An empty cursor selects the
 // first page.
 func parseKeysetCursor(prefix, s string) (keysetCursor, error) {
 	if s == "" {
-		return keysetCursor{number: math.MinInt64}, nil
+		return keysetCursor{sortNumber: math.MinInt64}, nil
 	}
 	if text, err := base64.RawURLEncoding.DecodeString(s); err == nil {
 		digits, rest, _ := strings.Cut(strings.TrimPrefix(string(text), prefix), ".")
 		n, err := strconv.ParseInt(digits, 10, 64)
-		if m := (keysetCursor{n, rest}); err == nil && m.cursor(prefix) == s && checkText("cursor", rest) == nil {
+		if m := (keysetCursor{n, rest}); err == nil && m.encode(prefix) == s && checkText("cursor", rest) == nil {
 			return m, nil
 		}
 	}
-	return keysetCursor{}, invalid("cursor", "must be the nextCursor of an earlier page")
+	return keysetCursor{}, invalidFieldError("cursor", "must be the nextCursor of an earlier page")
 }
 
-// pageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
+// maxPageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
 // single oversized row gets a page of its own.
-const pageBytes = 8 << 20
+const maxPageBytes = 8 << 20
 
 // countedRow is a result row, along with the number of rows that its page would have if it had no byte limit.
 type countedRow[T any] struct {
@@ -100,7 +100,7 @@ func trimPage[T any](rows []countedRow[T], limit int, id func(T) int64) (page []
 	return page, next
 }
 
-func checkPage(from string, wanted int) (after cursor, limit int, err error) {
+func parsePageParams(from string, wanted int) (after cursor, limit int, err error) {
 	if after, err = parseCursor(from); err != nil {
 		return 0, 0, err
 	}

@@ -28,10 +28,10 @@ type DeadLettersFilter struct {
 // DeadLetters lists the dead letters of a queue by message id. The second result is the
 // cursor of the next page, or "" on the last page.
 func (q *Queries) DeadLetters(ctx context.Context, queue string, f DeadLettersFilter) (page []Message, next string, err error) {
-	return q.Messages(ctx, queue, f.messages())
+	return q.Messages(ctx, queue, f.toMessagesFilter())
 }
 
-func (f *DeadLettersFilter) messages() MessagesFilter {
+func (f *DeadLettersFilter) toMessagesFilter() MessagesFilter {
 	return MessagesFilter{
 		State: Dead, RoutingKey: f.RoutingKey, Reason: f.Reason, Detail: f.Detail, ErrorClass: f.ErrorClass,
 		DiedAfter: f.DiedAfter, DiedBefore: f.DiedBefore, AsOf: f.AsOf, Cursor: f.Cursor, Limit: f.Limit, Payload: f.Payload,
@@ -68,9 +68,9 @@ type DeadLetterGroupsFilter struct {
 	ByClass  bool                   // whether to join the groups of an error class, whatever their Detail
 }
 
-// groupPlansSQL makes the planner use a bitmap scan for grouping dead letters. It reads their rows in physical order,
+// preferBitmapScanSQL makes the planner use a bitmap scan for grouping dead letters. It reads their rows in physical order,
 // which is five times as fast as an index scan.
-const groupPlansSQL = `-- queries.groupPlans
+const preferBitmapScanSQL = `-- queries.groupPlans
 select set_config('enable_bitmapscan', 'on', true),
        set_config('enable_indexscan', 'off', true),
        set_config('work_mem', '64MB', true)`
@@ -116,7 +116,7 @@ from (
             where r.state = ` + sqlDead + `
               and ($1::integer[] is null or r.channel_id = any ($1))
               and ($3::text is null or r.routing_key = $3)
-              and ` + causeSQL + `
+              and ` + deadLetterCauseFilterSQL + `
               and ($4::timestamptz is null or r.died_at >= $4)
               and ($5::timestamptz is null or r.died_at < $5)
             limit $6
@@ -141,15 +141,15 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 	if f.Limit, err = checkLimit(f.Limit); err != nil {
 		return DeadLetterGroups{}, err
 	}
-	messages := f.messages()
+	messages := f.toMessagesFilter()
 	if err := messages.check(); err != nil {
 		return DeadLetterGroups{}, err
 	}
-	for most := q.groupLook; ; {
+	for most := q.deadLetterSampleRows; ; {
 		begin := time.Now()
-		groups, err := q.deadLetterGroups(ctx, &f, messages.cause(), most)
-		possible := int(float64(most) * float64(q.groupTime) / float64(time.Since(begin)))
-		if err != nil || groups.Complete || most > q.groupLook || possible < 2*most {
+		groups, err := q.deadLetterGroups(ctx, &f, messages.deadLetterCauseArg(), most)
+		possible := int(float64(most) * float64(q.deadLetterScanBudget) / float64(time.Since(begin)))
+		if err != nil || groups.Complete || most > q.deadLetterSampleRows || possible < 2*most {
 			return groups, wrap(err, "count dead letters")
 		}
 		most = possible
@@ -167,7 +167,7 @@ func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilte
 			}
 			channels = []int32{int32(id)}
 		}
-		for _, sql := range []string{groupPlansSQL, customPlanSQL} {
+		for _, sql := range []string{preferBitmapScanSQL, customPlanSQL} {
 			if _, err := tx.Exec(ctx, sql); err != nil {
 				return err
 			}

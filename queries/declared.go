@@ -78,12 +78,12 @@ select c.position,
        c.data
 from leat.configuration c`
 
-const configuredSQL = `-- queries.Configured
+const hasConfigurationSQL = `-- queries.Configured
 select exists (select from leat.configuration)`
 
 // Configured reports whether a configuration was ever applied.
 func (q *Queries) Configured(ctx context.Context) (yes bool, err error) {
-	err = q.pool.QueryRow(ctx, configuredSQL).Scan(&yes)
+	err = q.pool.QueryRow(ctx, hasConfigurationSQL).Scan(&yes)
 	return yes, wrap(err, "look for a configuration")
 }
 
@@ -122,7 +122,7 @@ func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 	if d.VHosts, err = collect(ctx, tx, scanVHost, vhostsSQL); err != nil {
 		return d, err
 	}
-	if _, past := tx.(pastCatalog); !past { // reconstructing past points would require reading all their commits
+	if _, past := tx.(catalogAsOfTx); !past { // reconstructing past points would require reading all their commits
 		if d.Points, err = collect(ctx, tx, scanDeclaredPoint, declaredPointsSQL); err != nil {
 			return d, err
 		}
@@ -139,7 +139,7 @@ func scanDeclared(row pgx.CollectableRow) (c Channel, err error) {
 	return c, err
 }
 
-const outdatedSQL = `-- queries.Outdated
+const beyondRetentionSQL = `-- queries.Outdated
 select leat_core.beyond_retention(c)
 from leat.channels c
 where c.name = $1
@@ -148,6 +148,6 @@ where c.name = $1
 // Outdated returns how many messages or dead letters of a channel are already beyond its retention limits, as seen by
 // tx.
 func Outdated(ctx context.Context, tx pgx.Tx, channel string) (messages int64, err error) {
-	err = tx.QueryRow(ctx, outdatedSQL, channel).Scan(&messages)
+	err = tx.QueryRow(ctx, beyondRetentionSQL, channel).Scan(&messages)
 	return messages, wrap(err, "look for messages that are too old in %s", channel)
 }

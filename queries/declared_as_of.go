@@ -20,35 +20,35 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 	ctx, cancel := context.WithTimeout(ctx, asOfTimeout)
 	defer cancel()
 	err = pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, pastPlansSQL); err != nil {
+		if _, err := tx.Exec(ctx, asOfPlannerSettingsSQL); err != nil {
 			return err
 		}
-		d, err = DeclaredIn(ctx, pastCatalog{tx, m.Position})
+		d, err = DeclaredIn(ctx, catalogAsOfTx{tx, m.Position})
 		return err
 	})
 	return d, wrap(err, "read what was declared at position %d", m.Position)
 }
 
-// pastPlansSQL disables nested loops and JIT, because tables reconstructed from the log have no indexes or statistics.
-const pastPlansSQL = `-- queries.pastPlans
+// asOfPlannerSettingsSQL disables nested loops and JIT, because tables reconstructed from the log have no indexes or statistics.
+const asOfPlannerSettingsSQL = `-- queries.pastPlans
 select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)`
 
-// catalogTable matches the catalog tables to replace with their past state. It ignores joined tables, which only supply
+// catalogTablePattern matches the catalog tables to replace with their past state. It ignores joined tables, which only supply
 // channel names, because the live table keeps those.
-var catalogTable = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirrors|schedules|users|vhosts|permissions|configuration)\b`)
+var catalogTablePattern = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirrors|schedules|users|vhosts|permissions|configuration)\b`)
 
-// pastCatalog wraps a transaction and rewrites its queries to read the catalog tables as of a log position. This lets
+// catalogAsOfTx wraps a transaction and rewrites its queries to read the catalog tables as of a log position. This lets
 // DeclaredIn use the same SQL for the present and the past.
-type pastCatalog struct {
+type catalogAsOfTx struct {
 	pgx.Tx
 	position eventstore.Position
 }
 
-func (p pastCatalog) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+func (p catalogAsOfTx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
 	tables := map[string]string{}
-	for _, m := range catalogTable.FindAllStringSubmatch(sql, -1) {
+	for _, m := range catalogTablePattern.FindAllStringSubmatch(sql, -1) {
 		tables[m[1]] = fmt.Sprintf("past_%s as materialized (select * from leat_core.catalog_at(null::%s, $%d))", m[1], "leat."+m[1], len(args)+1)
 	}
-	sql = "with " + strings.Join(slices.Sorted(maps.Values(tables)), ",\n") + "\n" + catalogTable.ReplaceAllString(sql, "from past_$1")
+	sql = "with " + strings.Join(slices.Sorted(maps.Values(tables)), ",\n") + "\n" + catalogTablePattern.ReplaceAllString(sql, "from past_$1")
 	return p.Tx.Query(ctx, sql, append(args, p.position)...)
 }

@@ -23,14 +23,14 @@ var Examined = []string{"durability", "autovacuum", "horizon", "log", "partition
 
 const (
 	// On Neon, a commit waits for the storage service as for a synchronous standby. The local disk is only a cache.
-	onNeon = `(leat_core.neon_branch() <> '' and current_setting('synchronous_commit') not in ('off', 'local'))`
+	commitsWaitForNeonSQL = `(leat_core.neon_branch() <> '' and current_setting('synchronous_commit') not in ('off', 'local'))`
 	// Logical replication helps only streams, and brokers do not use it beside a synchronous standby, which Neon always has.
-	wantsTail = `(current_setting('synchronous_standby_names') = '' and leat_core.hosted_service() is distinct from 'Neon'
+	wantsLogicalWALSQL = `(current_setting('synchronous_standby_names') = '' and leat_core.hosted_service() is distinct from 'Neon'
     and exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null))`
 )
 
 // Settings that are wrong, and where each of them was set.
-const wrongSettingsSQL = `-- queries.wrongSettings
+const diagnoseSettingsSQL = `-- queries.wrongSettings
 select w.name,
        format('%s is %s: %s', s.name, s.setting, w.why),
        case
@@ -49,10 +49,10 @@ from (values
     ('autovacuum', 'track_counts', '{off}', 'on', 'autovacuum does not work without it, and the tables of queues grow without end'),
     ('streams', 'wal_level', '{minimal,replica}', 'logical', 'readers of streams get messages later, and cost more queries')
 ) w (name, setting, bad, good, why)
-join pg_catalog.pg_settings s on s.name = w.setting and s.setting = any (w.bad) and not (w.name = 'durability' and ` + onNeon + `)
-where w.name <> 'streams' or ` + wantsTail
+join pg_catalog.pg_settings s on s.name = w.setting and s.setting = any (w.bad) and not (w.name = 'durability' and ` + commitsWaitForNeonSQL + `)
+where w.name <> 'streams' or ` + wantsLogicalWALSQL
 
-const wrongTablesSQL = `-- queries.wrongTables
+const diagnoseTablesSQL = `-- queries.wrongTables
 select 'autovacuum',
        format('autovacuum is off for leat.%I, which grows without end', c.relname),
        format('alter table leat.%I reset (autovacuum_enabled)', c.relname)
@@ -91,8 +91,8 @@ select 'partitions',
        format('alter table leat.events attach partition leat.events_%s for values from (%s) to (%s) -- or restore a backup if it was dropped', g.low, g.low, g.high + 1)
 from leat.log_gaps g`
 
-// wrongConnectionsSQL checks the connection limits. Its parameter is a broker's maximum number of connections.
-const wrongConnectionsSQL = `-- queries.wrongConnections
+// diagnoseConnLimitsSQL checks the connection limits. Its parameter is a broker's maximum number of connections.
+const diagnoseConnLimitsSQL = `-- queries.wrongConnections
 select 'connections',
        format('max_connections is %s, but %s brokers can use %s connections each, and other programs use %s: connections are refused under load',
            m.most, b.brokers, $1::integer, o.others),
@@ -108,9 +108,9 @@ cross join (
 ) o
 where b.brokers * $1::integer + o.others > m.most - m.reserved`
 
-// wrongLocksSQL warns if PostgreSQL's lock table is too small. A statement that reads the whole log locks each
+// diagnoseLockTableSQL warns if PostgreSQL's lock table is too small. A statement that reads the whole log locks each
 // partition and its indexes. It should need at most half of the table, which all databases of the server share.
-const wrongLocksSQL = `-- queries.wrongLocks
+const diagnoseLockTableSQL = `-- queries.wrongLocks
 select 'locks',
        format('PostgreSQL has room for %s locks, and %s: when they run out, any statement can fail', t.sessions * t.each, n.who),
        leat_core.setting_advice('max_locks_per_transaction', (64 * (4 * n.locks / t.sessions / 64 + 1))::text)
@@ -129,7 +129,7 @@ cross join (
 ) n
 where 2 * n.locks > t.sessions * t.each`
 
-const wrongRightsSQL = `-- queries.wrongRights
+const diagnosePrivilegesSQL = `-- queries.wrongRights
 select 'rights',
        format('the role %s may not see the sessions of others, and so not name those that hold up the broker', r.rolname),
        format('grant pg_read_all_stats to %I', r.rolname)
@@ -158,11 +158,11 @@ from (
     where n.nspname = 'leat'
       and not has_database_privilege(n.nspowner, current_database(), 'create')
 ) s
-where ` + wantsTail
+where ` + wantsLogicalWALSQL
 
-// wrongSlotsSQL reports problems with replication slots, such as unused or lagging ones that retain WAL. A broker has
+// diagnoseSlotsSQL reports problems with replication slots, such as unused or lagging ones that retain WAL. A broker has
 // only a temporary slot, while it serves stream readers; other slots belong to other programs.
-const wrongSlotsSQL = `-- queries.wrongSlots
+const diagnoseSlotsSQL = `-- queries.wrongSlots
 select 'slots',
        format('nobody reads the replication slot %s, which keeps %s of the write-ahead log until the disk is full, and holds back vacuum', s.slot_name, s.kept),
        format('select pg_drop_replication_slot(%L)', s.slot_name)
@@ -189,7 +189,7 @@ from (
 ) m
 cross join (select greatest(count(*), 1) as brokers from leat.brokers b where b.until > clock_timestamp()) b
 where m.used + b.brokers > m.setting
-  and ` + wantsTail
+  and ` + wantsLogicalWALSQL
 
 // Standbys, and what is wrong with them. Programs that read the write-ahead log are listed as
 // standbys, too. Without pg_read_all_stats, the role cannot see their state.
@@ -202,7 +202,7 @@ select current_setting('synchronous_commit') as mode,
 from pg_catalog.pg_stat_replication r
 left join pg_catalog.pg_replication_slots s on s.active_pid = r.pid`
 
-const wrongStandbysSQL = `-- queries.wrongStandbys
+const diagnoseStandbysSQL = `-- queries.wrongStandbys
 select 'durability',
        case when s.readers is null
            then format('commits wait for a synchronous standby (%s), and none is connected: publishes and acks fail', s.names)
@@ -214,14 +214,14 @@ select 'durability',
        end
 from (` + standbysSQL + `) s
 where s.names <> ''
-  and not ` + onNeon + `
+  and not ` + commitsWaitForNeonSQL + `
   and s.mode not in ('off', 'local')
   and (s.waited = 0 or s.readers is not null)
   and pg_has_role('pg_read_all_stats', 'usage')`
 
-const guaranteeSQL = `-- queries.guarantee
+const durabilityGuaranteeSQL = `-- queries.guarantee
 select case
-           when ` + onNeon + ` then 'a confirmed message is in Neon''s storage service'
+           when ` + commitsWaitForNeonSQL + ` then 'a confirmed message is in Neon''s storage service'
            when s.names = '' or s.mode = 'local' then 'a confirmed message is on the disk of this server'
                || coalesce(', and a moment later on that of ' || s.late, ' only')
            when s.mode = 'remote_write' then format('a confirmed message is on the disk of this server, and in the memory of a synchronous standby (%s)', s.names)
@@ -229,22 +229,22 @@ select case
        end
 from (` + standbysSQL + `) s`
 
-const showsReplicationSQL = `-- queries.showsReplication
+const canSeeReplicationSQL = `-- queries.showsReplication
 select leat_core.if_available('pg_stat_replication', -1::bigint) >= 0 and leat_core.if_available('pg_replication_slots', -1::bigint) >= 0`
 
-// showsReplication reports whether the server lets this role see its standbys and slots.
-func (q *Queries) showsReplication(ctx context.Context) (shown bool, err error) {
-	err = q.pool.QueryRow(ctx, showsReplicationSQL).Scan(&shown)
+// canSeeReplication reports whether the server lets this role see its standbys and slots.
+func (q *Queries) canSeeReplication(ctx context.Context) (shown bool, err error) {
+	err = q.pool.QueryRow(ctx, canSeeReplicationSQL).Scan(&shown)
 	return shown, wrap(err, "look at the standbys")
 }
 
 // Guarantee describes how durably a confirmed message is stored, provided that Examine finds no durability fault. It
 // returns "" if the server does not show its standbys.
 func (q *Queries) Guarantee(ctx context.Context) (text string, err error) {
-	if shown, err := q.showsReplication(ctx); !shown {
+	if shown, err := q.canSeeReplication(ctx); !shown {
 		return "", err
 	}
-	err = q.pool.QueryRow(ctx, guaranteeSQL).Scan(&text)
+	err = q.pool.QueryRow(ctx, durabilityGuaranteeSQL).Scan(&text)
 	return text, wrap(err, "look at the standbys")
 }
 
@@ -256,7 +256,7 @@ func (q *Queries) Examine(ctx context.Context, connections int, timeout time.Dur
 	if err != nil {
 		return nil, err
 	}
-	replication, err := q.showsReplication(ctx)
+	replication, err := q.canSeeReplication(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -264,8 +264,8 @@ func (q *Queries) Examine(ctx context.Context, connections int, timeout time.Dur
 	for _, s := range []struct {
 		sql  string
 		args []any
-	}{{wrongSettingsSQL, nil}, {wrongStandbysSQL, nil}, {wrongTablesSQL, nil}, {wrongConnectionsSQL, []any{connections}}, {wrongLocksSQL, nil}, {wrongRightsSQL, nil}, {wrongSlotsSQL, nil}} {
-		if !replication && (s.sql == wrongStandbysSQL || s.sql == wrongSlotsSQL) {
+	}{{diagnoseSettingsSQL, nil}, {diagnoseStandbysSQL, nil}, {diagnoseTablesSQL, nil}, {diagnoseConnLimitsSQL, []any{connections}}, {diagnoseLockTableSQL, nil}, {diagnosePrivilegesSQL, nil}, {diagnoseSlotsSQL, nil}} {
+		if !replication && (s.sql == diagnoseStandbysSQL || s.sql == diagnoseSlotsSQL) {
 			continue
 		}
 		found, err := collect(ctx, q.pool, pgx.RowToStructByPos[Fault], s.sql, s.args...)
@@ -304,7 +304,7 @@ func endTransactionCommand(h *eventstore.Holder) string {
 }
 
 // The size on disk is apportioned to channels by a sample of about 16 MB.
-const keptSpaceSQL = `-- queries.keptSpace
+const retainedDiskSpaceSQL = `-- queries.keptSpace
 with compacted as materialized (
     select sum(pg_total_relation_size(p.oid)) as bytes, sum(pg_relation_size(p.oid)) as heap, max(p.high) as high
     from leat.partitions p
@@ -332,6 +332,6 @@ join leat.channels c on c.id = s.channel_id`
 // KeptSpace names the five channels that take most space in compacted partitions, with estimated
 // sizes. It returns "" if retention has kept nothing.
 func (q *Queries) KeptSpace(ctx context.Context) (text string, err error) {
-	err = q.pool.QueryRow(ctx, keptSpaceSQL).Scan(&text)
+	err = q.pool.QueryRow(ctx, retainedDiskSpaceSQL).Scan(&text)
 	return text, wrap(err, "measure the kept events")
 }

@@ -1,7 +1,7 @@
 // Package queries answers questions about channels, messages and the log. It only reads.
 //
 // In docs/guides, causes.md, republish.md and audit.md describe searches, traces, point-in-time queries and reads of the log.
-// docs/operations/postgresql.md says which queries a standby serves (fromLog), and when the primary takes over.
+// docs/operations/postgresql.md says which queries a standby serves (runPreferringReplica), and when the primary takes over.
 //
 // # Guarantees beyond the manual
 //

@@ -14,14 +14,14 @@ select coalesce((select b.first_position from leat.log_begin b), 1)`
 
 // checkRetained refuses a position that the log no longer has.
 func (q *Queries) checkRetained(ctx context.Context, p eventstore.Position) error {
-	if err := q.checkBegin(ctx, p); err != nil {
+	if err := q.checkNotBeforeLogStart(ctx, p); err != nil {
 		return err
 	}
 	return q.checkGaps(ctx, p, p)
 }
 
-// checkBegin refuses a position that has left the log by retention.
-func (q *Queries) checkBegin(ctx context.Context, p eventstore.Position) error {
+// checkNotBeforeLogStart refuses a position that has left the log by retention.
+func (q *Queries) checkNotBeforeLogStart(ctx context.Context, p eventstore.Position) error {
 	var begin eventstore.Position
 	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
 		return err
@@ -36,7 +36,7 @@ func (l liveLog) checkRetained(ctx context.Context, p eventstore.Position) error
 	return l.q.checkRetained(ctx, p)
 }
 
-const gapSQL = `-- queries.gap
+const overlappingLogGapSQL = `-- queries.gap
 select g.low, g.high
 from leat.log_gaps g
 where g.high >= $1
@@ -47,7 +47,7 @@ limit 1`
 // checkGaps refuses a range of positions that overlaps a gap of the log.
 func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) error {
 	type gap struct{ Low, High eventstore.Position }
-	gaps, err := collect(ctx, q.pool, pgx.RowToStructByPos[gap], gapSQL, low, high)
+	gaps, err := collect(ctx, q.pool, pgx.RowToStructByPos[gap], overlappingLogGapSQL, low, high)
 	if err != nil || len(gaps) == 0 {
 		return err
 	}
@@ -67,7 +67,7 @@ var terminalKinds = []eventstore.Kind{
 	eventstore.MessageErased,
 }
 
-func (l liveLog) checkHistory(ctx context.Context, b *beginning, events []Event) error {
+func (l liveLog) checkHistory(ctx context.Context, b *messageCreation, events []Event) error {
 	last := b.Position
 	if n := len(events); n > 0 {
 		last = events[n-1].Position
@@ -75,10 +75,10 @@ func (l liveLog) checkHistory(ctx context.Context, b *beginning, events []Event)
 			return nil
 		}
 	}
-	if b.isOutsideQueue() {
+	if b.inExchangeOrStream() {
 		return nil
 	}
-	settled, _, _, err := l.q.now(ctx)
+	settled, _, _, err := l.q.logHeadAndTime(ctx)
 	if err != nil {
 		return err
 	}
@@ -95,10 +95,10 @@ func (l liveLog) notFound(ctx context.Context, id eventstore.MessageID) error {
 	if err := l.checkRetained(ctx, eventstore.Position(id)); err != nil {
 		return wrap(err, "find message %d", id)
 	}
-	return noMessage(id)
+	return noSuchMessageError(id)
 }
 
-func noMessage(id eventstore.MessageID) error {
+func noSuchMessageError(id eventstore.MessageID) error {
 	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the log.", id)
 }
 
@@ -109,7 +109,7 @@ func eventsGone(begin eventstore.Position) *eventstore.Error {
 	return e
 }
 
-// beginsBefore reports whether the filter asks for events before the beginning of the log.
-func (f *EventsFilter) beginsBefore(begin, after eventstore.Position) bool {
+// startsBeforeLog reports whether the filter asks for events before the beginning of the log.
+func (f *EventsFilter) startsBeforeLog(begin, after eventstore.Position) bool {
 	return (f.From > 0 && f.From < begin) || (f.To > 0 && f.To < begin) || (!f.Backwards && after > 0 && after < begin-1)
 }

@@ -10,38 +10,40 @@ import (
 	"leat/eventstore"
 )
 
-// effect says what a kind of event does to a message. It is a row of leat.effects.
-type effect struct {
+// stateTransition says what a kind of event does to a message. It is a row of leat.effects.
+type stateTransition struct {
 	Kind     eventstore.Kind
 	State    *int16 // new state of the message, an index of runStates; nil: the message has left its queue
 	Attempts *int   // added to the attempts; nil: the attempts start again at 0
 }
 
-type effects map[eventstore.Kind]effect
+type transitionsByKind map[eventstore.Kind]stateTransition
 
-const effectsSQL = `-- queries.effects
+const stateTransitionsSQL = `-- queries.effects
 select e.kind::text,
        e.state,
        e.attempts
 from leat.effects e`
 
-func (q *Queries) readEffects(ctx context.Context) (effects, error) { return q.source.effects(ctx) }
+func (q *Queries) readTransitions(ctx context.Context) (transitionsByKind, error) {
+	return q.source.effects(ctx)
+}
 
 // effects returns how each event kind changes a message's state and attempt count. It loads leat.effects on the first
 // call and caches it.
-func (l liveLog) effects(ctx context.Context) (effects, error) {
-	if known := l.q.effects.Load(); known != nil {
+func (l liveLog) effects(ctx context.Context) (transitionsByKind, error) {
+	if known := l.q.cachedTransitions.Load(); known != nil {
 		return *known, nil
 	}
-	list, err := collect(ctx, l.q.pool, pgx.RowToStructByPos[effect], effectsSQL)
+	list, err := collect(ctx, l.q.pool, pgx.RowToStructByPos[stateTransition], stateTransitionsSQL)
 	if err != nil {
 		return nil, err
 	}
-	known := make(effects, len(list))
+	known := make(transitionsByKind, len(list))
 	for _, e := range list {
 		known[e.Kind] = e
 	}
-	l.q.effects.Store(&known)
+	l.q.cachedTransitions.Store(&known)
 	return known, nil
 }
 
@@ -66,7 +68,7 @@ func (c *EffectCounts) Add(ctx context.Context, ids []eventstore.MessageID) (err
 		return nil
 	}
 	if c.log == nil {
-		err = c.open(ctx)
+		err = c.openEffectLog(ctx)
 	}
 	if slices.Sort(ids); err == nil {
 		err = c.add(ctx, ids)
@@ -74,16 +76,16 @@ func (c *EffectCounts) Add(ctx context.Context, ids []eventstore.MessageID) (err
 	return wrap(err, "count the effects of messages")
 }
 
-func (c *EffectCounts) open(ctx context.Context) (err error) {
+func (c *EffectCounts) openEffectLog(ctx context.Context) (err error) {
 	var (
 		h     horizon
 		begin eventstore.Position
 	)
-	if _, h.Seen, _, err = c.q.now(ctx); err != nil {
+	if _, h.Seen, _, err = c.q.logHeadAndTime(ctx); err != nil {
 		return err
 	}
 	end := h.Seen
-	if err := c.q.limitToIndex(ctx, &h); err != nil {
+	if err := c.q.clampToCausesIndex(ctx, &h); err != nil {
 		return err
 	}
 	if err := c.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
@@ -123,7 +125,7 @@ func (c *EffectCounts) add(ctx context.Context, ids []eventstore.MessageID) erro
 		n  int64
 	)
 	counts := map[eventstore.ChannelID]int64{}
-	for _, p := range c.log.parts {
+	for _, p := range c.log.partitionRanges {
 		first, _ := slices.BinarySearch(effects, int64(p.low))
 		end, _ := slices.BinarySearch(effects, int64(p.high+1))
 		if first == end {

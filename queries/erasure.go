@@ -26,7 +26,7 @@ func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) 
 	}
 	err = q.archive.Read(ctx, func(s *archive.Snapshot) error {
 		if s.Last < state.To {
-			return errArchiveCut(s.Last, state.To)
+			return errArchiveTruncated(s.Last, state.To)
 		}
 		return nil
 	})
@@ -36,6 +36,6 @@ func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) 
 	return plan, "", err
 }
 
-func errArchiveCut(last, reached eventstore.Position) error {
+func errArchiveTruncated(last, reached eventstore.Position) error {
 	return eventstore.NewError(eventstore.Internal, "The archive ends at position %d, but it had reached %d: its files are missing.", last, reached)
 }

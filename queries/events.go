@@ -56,11 +56,11 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	if err != nil {
 		return nil, "", err
 	}
-	for weight, first := 0, true; !r.Done() && weight < pageBytes && (first || r.narrowed || !r.window.empty() || r.remaining.empty()); first = false {
-		r.maxBytes = pageBytes - weight
+	for weight, first := 0, true; !r.Done() && weight < maxPageBytes && (first || r.windowWasCheap || !r.window.empty() || r.remaining.empty()); first = false {
+		r.maxBytes = maxPageBytes - weight
 		err := r.Next(ctx, func(e *Event) {
 			page = append(page, e.clone())
-			weight += e.weight()
+			weight += e.variableSizeBytes()
 		})
 		if !first && errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
 			break // the next page reports the error
@@ -81,7 +81,7 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 
 // check validates the filter, and returns the cursor's position.
 func (f *EventsFilter) check() (after eventstore.Position, err error) {
-	last, err := parseCursorOf(f.cursorPrefix(), f.Cursor)
+	last, err := parsePrefixedCursor(f.cursorPrefix(), f.Cursor)
 	if err != nil {
 		return 0, err
 	}
@@ -90,10 +90,10 @@ func (f *EventsFilter) check() (after eventstore.Position, err error) {
 		err = errors.Join(err, checkText("routingKey", *f.RoutingKey))
 	}
 	if f.To > 0 && f.To < f.From && (!f.Follow || f.To < f.From-1) {
-		err = errors.Join(err, invalid("to", "must not be less than from"))
+		err = errors.Join(err, invalidFieldError("to", "must not be less than from"))
 	}
 	if !f.Until.IsZero() && f.Until.Before(f.Since) {
-		err = errors.Join(err, invalid("until", "must not be earlier than since"))
+		err = errors.Join(err, invalidFieldError("until", "must not be earlier than since"))
 	}
 	return eventstore.Position(last), err
 }
@@ -107,7 +107,7 @@ func (f *EventsFilter) cursorPrefix() string {
 }
 
 func (f *EventsFilter) cursorAt(p eventstore.Position) string {
-	return cursor(p).text(f.cursorPrefix())
+	return cursor(p).encode(f.cursorPrefix())
 }
 
 const channelIDsSQL = `-- queries.channelIDs
@@ -148,17 +148,17 @@ func (f *EventsFilter) selective() bool {
 	return f.Channel != "" || len(f.Kinds) > 0 || f.Actor != "" || f.RoutingKey != nil || f.DedupID != ""
 }
 
-// onlyBatches reports whether the filter matches only a channel's batch events (those with a list of message IDs), and
+// matchesOnlyBatchEvents reports whether the filter matches only a channel's batch events (those with a list of message IDs), and
 // has no key that would find them faster.
-func (f *EventsFilter) onlyBatches() bool {
-	keyed := indexSearch{routingKey: f.RoutingKey, dedupID: f.DedupID}.keyed()
+func (f *EventsFilter) matchesOnlyBatchEvents() bool {
+	keyed := indexSearch{routingKey: f.RoutingKey, dedupID: f.DedupID}.hasKeyOrDedupID()
 	return !keyed && f.Channel != "" && len(f.Kinds) > 0 && !slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool {
 		return k == eventstore.MessagePublished || !strings.HasPrefix(string(k), "message.")
 	})
 }
 
-// weight returns the size in bytes of the event's variable-length fields.
-func (e *Event) weight() int {
+// variableSizeBytes returns the size in bytes of the event's variable-length fields.
+func (e *Event) variableSizeBytes() int {
 	return len(e.Payload) + len(e.Headers) + len(e.Data) + 8*(len(e.MessageIDs)+len(e.OriginIDs)+2*len(e.MessageRanges))
 }
 

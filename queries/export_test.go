@@ -7,59 +7,59 @@ import (
 	"leat/eventstore"
 )
 
-// Death returns the position at which a message was dead-lettered. It exposes Queries.deaths to tests.
+// Death returns the position at which a message was dead-lettered. It exposes Queries.deadLetterPositions to tests.
 func (q *Queries) Death(ctx context.Context, id eventstore.MessageID) (eventstore.Position, error) {
-	b, err := q.beginning(ctx, id)
+	b, err := q.findCreation(ctx, id)
 	if err != nil {
 		return 0, err
 	}
-	deaths, err := q.deaths(ctx, []beginning{*b})
+	deaths, err := q.deadLetterPositions(ctx, []messageCreation{*b})
 	return deaths[0], err
 }
 
 // SetTimeouts sets how long readers wait for open transactions.
-func (q *Queries) SetTimeouts(d time.Duration) { q.timeout = d }
+func (q *Queries) SetTimeouts(d time.Duration) { q.openTxTimeout = d }
 
 // SetGroupLook sets how many queue rows DeadLetterGroups samples first, and its time limit.
 func (q *Queries) SetGroupLook(runs int, within time.Duration) {
-	q.groupLook, q.groupTime = runs, within
+	q.deadLetterSampleRows, q.deadLetterScanBudget = runs, within
 }
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		aggregatePlansSQL, genericPlanSQL, customPlanSQL, batchEventsSQL, batchEventsBackSQL, batchWindowSQL, batchWindowBackSQL, endsSQL, restoreAcrossSQL, gapSQL, keptSpaceSQL, logBeginSQL, eventsBackSQL, windowBackSQL, beginningsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, circuitDeadLettersSQL, copiesSQL, deadLetterGroupsSQL, groupPlansSQL, deathsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
-		channelAtSQL, channelsAsOfSQL, circuitsAsOfSQL, deletedAtSQL, effectsSQL, channelNamesSQL, wrongConnectionsSQL, wrongLocksSQL, narrowSQL, wrongRightsSQL, wrongSettingsSQL, wrongSlotsSQL, wrongStandbysSQL, wrongTablesSQL, guaranteeSQL, findSQL, findWindowSQL, positionAtTimeSQL, messagesAsOfSQL, pageEndSQL, knownFromSQL, snapshotBackfillSQL, nowSQL, reachesSQL, settingsSQL, timeoutSQL, trimmedAtSQL,
-		appendedSQL, archiveSQL, logIdentitySQL, showsReplicationSQL,
+		preferHashAggregateSQL, genericPlanSQL, customPlanSQL, batchEventsSQL, batchEventsDescSQL, batchWindowEndSQL, batchWindowEndDescSQL, logBoundsSQL, findRestoreEventSQL, overlappingLogGapSQL, retainedDiskSpaceSQL, logBeginSQL, eventsDescSQL, windowEndDescSQL, creationsWithAncestorsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, circuitDeadLettersSQL, copiesSQL, deadLetterGroupsSQL, preferBitmapScanSQL, deadLetterPositionsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
+		channelAtSQL, channelsAsOfSQL, circuitsAsOfSQL, isDeletedAsOfSQL, stateTransitionsSQL, channelNamesSQL, diagnoseConnLimitsSQL, diagnoseLockTableSQL, limitPartitionSpanSQL, diagnosePrivilegesSQL, diagnoseSettingsSQL, diagnoseSlotsSQL, diagnoseStandbysSQL, diagnoseTablesSQL, durabilityGuaranteeSQL, findSQL, findWindowSQL, positionAtTimeSQL, messagesAsOfSQL, pageEndSQL, reconstructableFromSQL, snapshotBackfillSQL, logHeadAndTimeSQL, canReconstructQueuesSQL, checkSettingsKnownSQL, setupAsOfTxSQL, firstOffsetAsOfSQL,
+		appendedByDedupIDSQL, archiveStatusSQL, logIdentitySQL, canSeeReplicationSQL,
 		totalsSQL,
 		firstEventSQL, keyBackfillSQL, searchIndexSQL,
-		brokersSQL, consumersSQL, failuresSQL, statisticsSQL, totalStatisticsSQL, projectionsSQL, livePositionSQL, historySQL, horizonSQL, keyMessagesSQL, linkSQL, linksSQL, lockTimeoutSQL, lockViewsSQL, messagesSQL, plansSQL, pausesSQL, pointsSQL, pointOutcomeSQL, declaredPointsSQL, allPointsSQL, timeOfSQL, firstSinceSQL, relaySQL, relaysSQL, mirrorSQL, mirrorsSQL, mirrorsOfSQL, scheduleSQL, schedulesSQL, sessionsSQL,
-		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, configuredSQL, pastPlansSQL, revisionsSQL, channelStatesSQL, outdatedSQL,
-		recentCausesSQL, causedSQL, observedFlowsSQL, latestEffectsSQL,
-		keySQL, keysSQL, backlogsSQL, backlogFrontsSQL, edgesSQL,
-		causesIndexSQL, timeAtSQL, firstEventsSQL, logPartsSQL, unindexedCausesSQL, arrivalsSQL, arrivalsAtSQL, nextEventSQL, claimsSQL, claimsBetweenSQL, channelLifeSQL, nearChangesSQL, lateChangesSQL, effectCountsSQL,
-		archivedToSQL, erasedSinceSQL, orphansSQL, eventAtSQL, channelThenSQL,
+		brokersSQL, consumersSQL, failuresSQL, statisticsSQL, totalStatisticsSQL, projectionsSQL, livePositionSQL, historySQL, vacuumHorizonHolderSQL, keyMessagesSQL, linkSQL, linksSQL, lockTimeoutSQL, lockViewsSQL, messagesSQL, plannerSettingsSQL, pausesSQL, pointsSQL, pointOutcomeSQL, declaredPointsSQL, allPointsSQL, timeOfPositionSQL, firstPositionSinceSQL, relaySQL, relaysSQL, mirrorSQL, mirrorsSQL, mirrorsOfBrokerSQL, scheduleSQL, schedulesSQL, sessionsSQL,
+		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, hasConfigurationSQL, asOfPlannerSettingsSQL, revisionsSQL, channelStatesSQL, beyondRetentionSQL,
+		recentCausesSQL, causedMessagesSQL, observedFlowsSQL, latestCausedMessagesSQL,
+		keyPageSQL, keysSQL, backlogsSQL, backlogsFromQueueHeadsSQL, edgesSQL,
+		causesCheckpointSQL, timeAtSQL, endOfFirstNEventsSQL, partitionRangesSQL, unindexedCausesSQL, arrivalsSQL, arrivalsAtSQL, nextEventSQL, causalPairsSQL, causalPairsInRangeSQL, channelIncarnationSQL, nearbyStateChangesSQL, lateStateChangesSQL, effectCountsSQL,
+		archivedToSQL, erasedSinceSQL, orphanedCopiesSQL, eventAtSQL, archivedMessageChannelSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL, vhostsSQL,
-		republishSQL, republishesSQL, statusSQL, pointSQL, excerptsSQL, stepsOfPointsSQL, obstaclesSQL, streamSQL, viewsAliveSQL, windowSQL,
+		republishSQL, republishesSQL, statusSQL, pointSQL, excerptsSQL, unfinishedPointStepsSQL, deliveryBlockersSQL, streamSQL, viewsIntactSQL, windowEndSQL,
 	}
 }
 
 // Statements whose plans the tests check.
 const (
 	BatchEventsSQL     = batchEventsSQL
-	BatchWindowSQL     = batchWindowSQL
-	BatchEventsBackSQL = batchEventsBackSQL
-	BatchWindowBackSQL = batchWindowBackSQL
-	EventsBackSQL      = eventsBackSQL
-	WindowBackSQL      = windowBackSQL
+	BatchWindowSQL     = batchWindowEndSQL
+	BatchEventsBackSQL = batchEventsDescSQL
+	BatchWindowBackSQL = batchWindowEndDescSQL
+	EventsBackSQL      = eventsDescSQL
+	WindowBackSQL      = windowEndDescSQL
 	ChannelSQL         = channelSQL
-	CausedSQL          = causedSQL
+	CausedSQL          = causedMessagesSQL
 	RecentCausesSQL    = recentCausesSQL
-	BeginningsSQL      = beginningsSQL
+	BeginningsSQL      = creationsWithAncestorsSQL
 	ContentSQL         = contentSQL
 	CopiesSQL          = copiesSQL
 	DeadBehindSQL      = circuitDeadLettersSQL
-	DeathsSQL          = deathsSQL
+	DeathsSQL          = deadLetterPositionsSQL
 	FamilyEventsSQL    = familyEventsSQL
 	EventsSQL          = eventsSQL
 	FindSQL            = findSQL
@@ -67,9 +67,9 @@ const (
 	HistorySQL         = historySQL
 	KeyMessagesSQL     = keyMessagesSQL
 	MessagesSQL        = messagesSQL
-	PlansSQL           = plansSQL
+	PlansSQL           = plannerSettingsSQL
 	PointsSQL          = pointsSQL
-	WindowSQL          = windowSQL
+	WindowSQL          = windowEndSQL
 )
 
 // Cursor decodes a cursor and encodes it again.
@@ -89,14 +89,14 @@ func CursorAt(p eventstore.Position, backwards bool) string {
 // EffectTables returns the table leat.effects, which says how each event kind changes a message, and the copy of it
 // that archive queries use.
 func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err error) {
-	live, err = q.readEffects(ctx)
-	return live, archivedEffects, err
+	live, err = q.readTransitions(ctx)
+	return live, archivedTransitions, err
 }
 
 // SetReconcileBounds lowers two limits of Reconcile: the messages in one traversal, and the unindexed events that it
 // scans.
 func SetReconcileBounds(size, unindexed int) (restore func()) {
-	oldSize, oldUnindexed := maxWalkSize, unindexedEvents
-	maxWalkSize, unindexedEvents = size, unindexed
-	return func() { maxWalkSize, unindexedEvents = oldSize, oldUnindexed }
+	oldSize, oldUnindexed := maxWalkSize, maxUnindexedEvents
+	maxWalkSize, maxUnindexedEvents = size, unindexed
+	return func() { maxWalkSize, maxUnindexedEvents = oldSize, oldUnindexed }
 }

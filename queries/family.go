@@ -14,7 +14,7 @@ import (
 // Limits on the size of a lineage result, and on the events read to compute it.
 const (
 	maxFamilyDepth      = 100     // maximum generations of copies below the message and its ancestors
-	familyEvents        = 100     // events per message in the result
+	maxEventsPerMember  = 100     // events per message in the result
 	eventsPerGeneration = 20_000  // events read per generation, but at least enough to fill each message's history
 	maxCopyScanEvents   = 100_000 // maximum events scanned to find the histories of one generation of copies
 	minScanPerMessage   = 1000    // lower bound of the limit on events scanned per message
@@ -22,24 +22,24 @@ const (
 
 // family is a tree of messages that grows generation by generation.
 type family struct {
-	queries   *Queries
-	members   map[eventstore.MessageID]*lineageNode
-	remaining int // how many more messages may be added to the tree
+	queries      *Queries
+	members      map[eventstore.MessageID]*lineageNode
+	capacityLeft int // how many more messages may be added to the tree
 }
 
 // lineageNode is a node of the lineage tree: a message, with links to its copies.
 type lineageNode struct {
 	Member
-	beginning     beginning
+	creation      messageCreation
 	copyPositions []eventstore.Position // events that made copies of the member
 	lastPosition  eventstore.Position   // position of the last event read, which may be beyond Events
 	copies        []*lineageNode
 
 	correction eventstore.MessageID // the message that replaces this dead letter, or 0
 
-	folded    Message   // the message's state after the events read so far
-	changedAt time.Time // when its state changed last
-	failures  failureDetails
+	currentState Message   // the message's state after the events read so far
+	changedAt    time.Time // when its state changed last
+	failures     failureDetails
 }
 
 // walk visits a member and all members below it.
@@ -52,35 +52,35 @@ func (r *lineageNode) walk(depth int, visit func(Member)) {
 	}
 }
 
-// grow adds the given messages to the lineage tree, and then their copies, recursively. The given messages may descend
+// addWithDescendants adds the given messages to the lineage tree, and then their copies, recursively. The given messages may descend
 // from each other. after is a paging cursor for the last of them: only its copies with higher IDs are added.
-func (f *family) grow(ctx context.Context, first []beginning, after eventstore.MessageID) error {
+func (f *family) addWithDescendants(ctx context.Context, first []messageCreation, after eventstore.MessageID) error {
 	generation := first
 	for depth := 0; len(generation) > 0; depth++ {
-		entered := f.enter(generation)
+		entered := f.addMembers(generation)
 		if err := f.readEvents(ctx, entered); err != nil {
 			return err
 		}
 		if depth == maxFamilyDepth {
-			f.remaining = 0
+			f.capacityLeft = 0
 		}
 		var err error
-		if generation, err = f.copies(ctx, entered, after); err != nil {
+		if generation, err = f.readNewCopies(ctx, entered, after); err != nil {
 			return err
 		}
 		if generation, err = f.addCorrections(ctx, entered, generation); err != nil {
 			return err
 		}
-		f.remaining -= len(generation)
+		f.capacityLeft -= len(generation)
 		after = 0
 	}
 	return f.addPauses(ctx)
 }
 
-func (f *family) enter(generation []beginning) []*lineageNode {
+func (f *family) addMembers(generation []messageCreation) []*lineageNode {
 	entered := make([]*lineageNode, len(generation))
 	for i, b := range generation {
-		r := &lineageNode{beginning: b, Member: Member{
+		r := &lineageNode{creation: b, Member: Member{
 			ID: b.ID, OriginID: b.Origin, ParentID: b.Parent, Cause: b.Cause, Channel: b.Channel, RoutingKey: b.RoutingKey,
 		}}
 		entered[i], f.members[b.ID] = r, r
@@ -110,8 +110,8 @@ from (
     from unnest($1::bigint[], $2::integer[], $3::boolean[], $4::bigint[]) with ordinality u (id, channel, unsettled, death, n)
 ) m
 cross join lateral (
-    ` + walkSQL + `
-    (` + walkedSQL + `
+    ` + scanNearbyEventsSQL + `
+    (` + nearbyEventPositionsSQL + `
     limit $6)
     union all
     (select l.position, l.cut
@@ -120,21 +120,21 @@ cross join lateral (
     order by l.position
     limit $6)
     union all
-    (` + republishedSQL + `
+    (` + republishEventsSQL + `
     order by r.position
     limit $6)
     union all
-    (` + erasedSQL + `)
+    (` + erasureEventSQL + `)
 ) s
 cross join lateral leat_core.event(s.position) e
 order by m.n, e.position`
 
-func (l liveLog) familyEvents(ctx context.Context, list []beginning, limit int) ([]familyEvent, error) {
+func (l liveLog) familyEvents(ctx context.Context, list []messageCreation, limit int) ([]familyEvent, error) {
 	unsettled := make([]bool, len(list))
 	for i := range list {
-		unsettled[i] = list[i].isOutsideQueue()
+		unsettled[i] = list[i].inExchangeOrStream()
 	}
-	deaths, err := l.q.deaths(ctx, list)
+	deaths, err := l.q.deadLetterPositions(ctx, list)
 	if err != nil {
 		return nil, err
 	}
@@ -145,25 +145,25 @@ func (l liveLog) familyEvents(ctx context.Context, list []beginning, limit int) 
 
 // readEvents loads the event history of the given messages of a lineage.
 func (f *family) readEvents(ctx context.Context, members []*lineageNode) error {
-	list := make([]beginning, len(members))
+	list := make([]messageCreation, len(members))
 	for i, r := range members {
-		list[i] = r.beginning
+		list[i] = r.creation
 	}
-	known, err := f.queries.readEffects(ctx)
+	known, err := f.queries.readTransitions(ctx)
 	if err != nil {
 		return err
 	}
-	limit := max(familyEvents, eventsPerGeneration/len(members)) + 1
+	limit := max(maxEventsPerMember, eventsPerGeneration/len(members)) + 1
 	rows, err := f.queries.source.familyEvents(ctx, list, limit)
 	if err != nil {
 		return err
 	}
 	for len(rows) > 0 {
-		n := slices.IndexFunc(rows, func(e familyEvent) bool { return e.n != rows[0].n })
+		n := slices.IndexFunc(rows, func(e familyEvent) bool { return e.messageOrdinal != rows[0].messageOrdinal })
 		if n < 0 {
 			n = len(rows)
 		}
-		members[rows[0].n-1].buildHistory(rows[:n], limit, known)
+		members[rows[0].messageOrdinal-1].buildHistory(rows[:n], limit, known)
 		rows = rows[n:]
 	}
 	return nil
@@ -172,19 +172,19 @@ func (f *family) readEvents(ctx context.Context, members []*lineageNode) error {
 // familyEvent is an event of one message in a lineage. n is that message's 1-based index in the list that was queried.
 type familyEvent struct {
 	Event
-	n              int
+	messageOrdinal int
 	marksSearchEnd bool // marks where the search stopped; the event does not belong to the member
 	now            time.Time
 }
 
 func scanFamilyEvent(row pgx.CollectableRow) (e familyEvent, err error) {
-	err = row.Scan(&e.n, &e.marksSearchEnd, &e.now, &e.Position, &e.At, &e.Kind, &e.Delivery, &e.DueAt, &e.ExpiresAt, &e.Priority, &e.Actor,
+	err = row.Scan(&e.messageOrdinal, &e.marksSearchEnd, &e.now, &e.Position, &e.At, &e.Kind, &e.Delivery, &e.DueAt, &e.ExpiresAt, &e.Priority, &e.Actor,
 		&e.Headers, &e.Data)
 	return e, err
 }
 
 // buildHistory builds the message's history from its events, which were read with the given limit.
-func (r *lineageNode) buildHistory(events []familyEvent, limit int, known effects) {
+func (r *lineageNode) buildHistory(events []familyEvent, limit int, known transitionsByKind) {
 	now, whole := events[0].now, len(events) < limit
 	for _, e := range events {
 		if e.Kind == eventstore.MessageRouted && !e.marksSearchEnd {
@@ -201,7 +201,7 @@ func (r *lineageNode) buildHistory(events []familyEvent, limit int, known effect
 	} else if !whole {
 		events = events[:limit-1]
 	}
-	m := initialMessage(&r.beginning)
+	m := initialMessage(&r.creation)
 	for _, e := range events {
 		before := m.State
 		if m.apply(&e.Event.Event, known); m.State != before {
@@ -211,17 +211,17 @@ func (r *lineageNode) buildHistory(events []familyEvent, limit int, known effect
 			r.failures.applyEvent(&e.Event.Event)
 		}
 		r.lastPosition = e.Position
-		if len(r.Events) < familyEvents {
+		if len(r.Events) < maxEventsPerMember {
 			e.Channel = r.Channel
 			r.Events = append(r.Events, e.Event)
 		}
 	}
-	if r.folded = m; whole {
-		m.applyImplicitChanges(now, r.beginning.Deleted)
+	if r.currentState = m; whole {
+		m.applyImplicitChanges(now, r.creation.Deleted)
 		r.State = m.State
 	}
 	if n := len(r.Events); !whole || n < len(events) {
-		r.NextEvents = cursor(r.beginning.ID).String()
+		r.NextEvents = cursor(r.creation.ID).String()
 		if n > 0 {
 			r.NextEvents = cursor(r.Events[n-1].Position).String()
 		}
@@ -268,23 +268,23 @@ where i.id <> all ($3::bigint[])
 order by r.n, i.id
 limit $5`
 
-func (l liveLog) copies(ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]beginning, error) {
+func (l liveLog) copies(ctx context.Context, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]messageCreation, error) {
 	parents, routed := make([]int64, len(routes)), make([]int64, len(routes))
 	for i, r := range routes {
-		parents[i], routed[i] = int64(r.parent), int64(r.routed)
+		parents[i], routed[i] = int64(r.parent), int64(r.position)
 	}
-	return queryWithGenericPlan(ctx, l.q.pool, scanBeginning, copiesSQL, parents, routed, int64s(known), after, limit)
+	return queryWithGenericPlan(ctx, l.q.pool, scanCreation, copiesSQL, parents, routed, int64s(known), after, limit)
 }
 
-// copies returns the members' copies that are not yet in the family, up to its size limit. A member gets a cursor if
+// readNewCopies returns the members' copies that are not yet in the family, up to its size limit. A member gets a cursor if
 // some of its copies may be missing.
-func (f *family) copies(ctx context.Context, of []*lineageNode, after eventstore.MessageID) ([]beginning, error) {
+func (f *family) readNewCopies(ctx context.Context, of []*lineageNode, after eventstore.MessageID) ([]messageCreation, error) {
 	var parents []eventstore.MessageID
-	var routes []route
+	var routes []routedEventRef
 	for _, r := range of {
 		for _, position := range r.copyPositions {
 			parents = append(parents, r.ID)
-			routes = append(routes, route{r.ID, position})
+			routes = append(routes, routedEventRef{r.ID, position})
 		}
 	}
 	if len(parents) == 0 {
@@ -294,12 +294,12 @@ func (f *family) copies(ctx context.Context, of []*lineageNode, after eventstore
 	for _, r := range of {
 		known = append(known, r.ID)
 	}
-	found, err := f.queries.source.copies(ctx, routes, known, after, f.remaining+1)
-	if err != nil || len(found) <= f.remaining {
+	found, err := f.queries.source.copies(ctx, routes, known, after, f.capacityLeft+1)
+	if err != nil || len(found) <= f.capacityLeft {
 		return found, err
 	}
-	missing := found[f.remaining].Parent
-	found = found[:f.remaining]
+	missing := found[f.capacityLeft].Parent
+	found = found[:f.capacityLeft]
 	last := map[eventstore.MessageID]eventstore.MessageID{}
 	for _, b := range found {
 		last[b.Parent] = b.ID

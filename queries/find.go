@@ -22,8 +22,8 @@ const (
 	maxFindBytes      = 64 << 20 // maximum payload bytes that one statement searches
 )
 
-// defaultFindAge is how far back Find scans by default.
-const defaultFindAge = 24 * time.Hour
+// defaultFindLookback is how far back Find scans by default.
+const defaultFindLookback = 24 * time.Hour
 
 // FindFilter selects messages by their content. Messages must match all fields that are set.
 type FindFilter struct {
@@ -78,7 +78,7 @@ order by c.id`
 
 // ChannelNames returns the names of all channels that there have been.
 func (q *Queries) ChannelNames(ctx context.Context) (channels []ChannelName, err error) {
-	err = q.fromPrimary(ctx, func(q *Queries) error {
+	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
 		channels, err = q.source.channelNames(ctx)
 		return err
 	})
@@ -117,7 +117,7 @@ from (
     select e.position, e.position as id, e.channel_id, e.routing_key, e.headers, e.data, e.payload
     from leat.events e
     where e.position between $1 and $2
-      and e.kind = 'message.published'` + findInSQL + `
+      and e.kind = 'message.published'` + findConditionsSQL + `
     union all
     select e.position, i.id, e.channel_id, coalesce(e.routing_key, i.key), coalesce(o.headers, '{}') || coalesce(e.headers, '{}'),
            case when $5::integer[] is null or o.channel_id = any ($5) then o.data end, -- a copy matches by dedupId only if the search includes the channel of its original
@@ -130,7 +130,7 @@ from (
     ) o
     where e.position between $1 and $2
       and e.kind = 'message.copied'
-      and e.origin_ids is not null` + findInSQL + `
+      and e.origin_ids is not null` + findConditionsSQL + `
 ) m
 join leat.channels c on c.id = m.channel_id
 where ($6::text is null or coalesce(m.routing_key, '') = $6)
@@ -150,7 +150,7 @@ const (
 	searchableMetadataSQL = `concat_ws(e'\n', m.id, c.name, m.routing_key, m.data ->> 'dedupId', m.headers)`
 )
 
-const findInSQL = `
+const findConditionsSQL = `
       and ($3::timestamptz is null or e.at >= $3)
       and ($4::timestamptz is null or e.at < $4)
       and ($5::integer[] is null or e.channel_id = any ($5))
@@ -170,7 +170,7 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	open := f.Since.IsZero() && f.From == 0
 	since := f.Since
 	if open {
-		if since, err = q.beginSearch(ctx, &f); err != nil {
+		if since, err = q.setDefaultSearchStart(ctx, &f); err != nil {
 			return found, err
 		}
 	}
@@ -182,8 +182,8 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 		return found, err
 	}
 	var all positionRange
-	whole := open && f.indexSearch().keyed()
-	err = q.fromPrimary(ctx, func(q *Queries) error {
+	whole := open && f.indexSearch().hasKeyOrDedupID()
+	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
 		all, err = q.rangeToSearch(ctx, events, whole)
 		return err
 	})
@@ -193,8 +193,8 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	found = Found{Since: since, From: all.low, To: all.high, Searched: all.high + 1}
 	for found.Searched > found.From && len(found.Messages) < f.Limit {
 		var step Found
-		err = q.fromHistory(ctx, func(q *Queries) error {
-			step, err = q.findIn(ctx, &f, found)
+		err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
+			step, err = q.continueSearch(ctx, &f, found)
 			return err
 		})
 		if err != nil {
@@ -206,7 +206,7 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 			progress(step)
 		}
 	}
-	err = q.fromPrimary(ctx, func(q *Queries) error { return q.source.checkRetained(ctx, found.From) })
+	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error { return q.source.checkRetained(ctx, found.From) })
 	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
 	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
 		gone.First > found.From && gone.First <= found.To {
@@ -222,15 +222,15 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 const firstEventSQL = `-- queries.firstEvent
 select b.first_position, e.at from leat.log_begin b, leat_core.next_event(b.first_position) e`
 
-// beginSearch sets the default start of a search, and returns its time, or zero for all history. An unindexed search
+// setDefaultSearchStart sets the default start of a search, and returns its time, or zero for all history. An unindexed search
 // goes back one day. A search by key covers the whole live log, but at most the last day of the archive, which is
 // slower to read.
-func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Time, err error) {
+func (q *Queries) setDefaultSearchStart(ctx context.Context, f *FindFilter) (since time.Time, err error) {
 	var (
 		first   eventstore.Position
 		firstAt time.Time
 	)
-	if f.indexSearch().keyed() {
+	if f.indexSearch().hasKeyOrDedupID() {
 		if q.archive == nil || q.pool == nil {
 			return since, nil
 		}
@@ -240,12 +240,12 @@ func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Ti
 		}
 	}
 	if since = f.Until; since.IsZero() && err == nil {
-		err = q.fromPrimary(ctx, func(q *Queries) error {
+		err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
 			since, err = q.source.now(ctx)
 			return err
 		})
 	}
-	if since = since.Add(-defaultFindAge); first > 0 && firstAt.Before(since) {
+	if since = since.Add(-defaultFindLookback); first > 0 && firstAt.Before(since) {
 		f.From = first
 		return firstAt, err
 	}
@@ -267,7 +267,7 @@ func (q *Queries) rangeToSearch(ctx context.Context, f EventsFilter, open bool) 
 }
 
 func (l liveLog) now(ctx context.Context) (time.Time, error) {
-	_, _, now, err := l.q.now(ctx)
+	_, _, now, err := l.q.logHeadAndTime(ctx)
 	return now, err
 }
 
@@ -285,16 +285,16 @@ func (f *FindFilter) check() error {
 		err = errors.Join(err, checkText("headers", name+value))
 	}
 	if f.BeforeID < 0 || (f.BeforeID > 0 && f.To == 0) {
-		err = errors.Join(err, invalid("beforeId", "must be a message id, and needs to"))
+		err = errors.Join(err, invalidFieldError("beforeId", "must be a message id, and needs to"))
 	}
-	if err == nil && f.RoutingKey == nil && f.DedupID == "" && len(wordsOf(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) == 0 {
+	if err == nil && f.RoutingKey == nil && f.DedupID == "" && len(parseSearchTerms(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) == 0 {
 		err = eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by text, routingKey, dedupId, headers or payload.")
 	}
 	return err
 }
 
-// findIn continues a search, and returns the next step's results.
-func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step Found, err error) {
+// continueSearch continues a search, and returns the next step's results.
+func (q *Queries) continueSearch(ctx context.Context, f *FindFilter, before Found) (step Found, err error) {
 	limit := f.Limit - len(before.Messages)
 	hits, low, err := q.source.findHits(ctx, f, positionRange{before.From, before.Searched - 1}, limit+1)
 	if err != nil {
@@ -313,7 +313,7 @@ func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step
 		if err != nil {
 			return step, err
 		}
-		m.Excerpt = wordsOf(f.Text).excerpt(append([][]byte{m.Payload}, bytes.Split(h.metadata, []byte("\n"))...)...)
+		m.Excerpt = parseSearchTerms(f.Text).excerpt(append([][]byte{m.Payload}, bytes.Split(h.metadata, []byte("\n"))...)...)
 		m.Payload = nil
 		step.Messages = append(step.Messages, m)
 	}
@@ -329,7 +329,7 @@ type hit struct {
 }
 
 func (l liveLog) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]hit, eventstore.Position, error) {
-	p, err := l.findInRange(ctx, f, all, limit)
+	p, err := l.nextSearchRange(ctx, f, all, limit)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -337,10 +337,10 @@ func (l liveLog) findHits(ctx context.Context, f *FindFilter, all positionRange,
 	return hits, p.low, err
 }
 
-// findInRange returns the newest part of a position range, small enough for one statement to search.
-func (l liveLog) findInRange(ctx context.Context, f *FindFilter, all positionRange, limit int) (p searchRange, err error) {
+// nextSearchRange returns the newest part of a position range, small enough for one statement to search.
+func (l liveLog) nextSearchRange(ctx context.Context, f *FindFilter, all positionRange, limit int) (p searchRange, err error) {
 	p.positionRange = all
-	if s := f.indexSearch(); s.keyed() {
+	if s := f.indexSearch(); s.hasKeyOrDedupID() {
 		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
 			limit = max(limit, maxFindCandidates)
 		}
@@ -348,7 +348,7 @@ func (l liveLog) findInRange(ctx context.Context, f *FindFilter, all positionRan
 			return p, err
 		}
 	}
-	if p.positionRange, err = l.q.narrow(ctx, p.positionRange, true); err != nil {
+	if p.positionRange, err = l.q.limitPartitionSpan(ctx, p.positionRange, true); err != nil {
 		return p, err
 	}
 	err = l.q.pool.QueryRow(ctx, findWindowSQL, pgx.QueryExecModeCacheDescribe, p.low, p.high, maxFindEvents, maxFindBytes).Scan(&p.low)
@@ -356,7 +356,7 @@ func (l liveLog) findInRange(ctx context.Context, f *FindFilter, all positionRan
 }
 
 func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p searchRange) ([]hit, error) {
-	within, likely := p.toRead()
+	within, likely := p.rangeAndCandidates()
 	if within.empty() {
 		return nil, nil
 	}
@@ -364,10 +364,10 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p searchRange) ([]hi
 	for name, value := range f.Content.Headers {
 		names, values = append(names, name), append(values, value)
 	}
-	search := wordsOf(f.Text)
+	search := parseSearchTerms(f.Text)
 	var part *string
 	if len(search) > 0 {
-		part = new(search.rarePart())
+		part = new(search.mostSelectivePart())
 	}
 	var text []byte // the longest text, which is the most selective
 	for _, t := range f.Content.Payload {
@@ -380,7 +380,7 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p searchRange) ([]hi
 	hits, err := queryInBatch(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h hit, err error) {
 		var about, payload borrowedBytes
 		err = row.Scan(&h.position, &h.id, &about, &payload)
-		if h.falsePositive = !f.Content.inPayload(payload) || !search.in(about, payload); !h.falsePositive {
+		if h.falsePositive = !f.Content.matchesPayload(payload) || !search.allOccurIn(about, payload); !h.falsePositive {
 			h.metadata = bytes.Clone(about)
 		}
 		return h, err
@@ -389,11 +389,11 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p searchRange) ([]hi
 	return slices.DeleteFunc(hits, func(h hit) bool { return h.falsePositive || f.alreadyReturned(h) }), err
 }
 
-// inPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.
-func (c *Content) inPayload(payload []byte) bool {
+// matchesPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.
+func (c *Content) matchesPayload(payload []byte) bool {
 	for path, text := range c.Payload {
 		d := jsontext.NewDecoder(bytes.NewReader(payload), jsontext.AllowDuplicateNames(true))
-		found, err := hasText(d, path+".", text)
+		found, err := hasTextAtPath(d, path+".", text)
 		if err != nil || !found {
 			return false
 		}
@@ -404,9 +404,9 @@ func (c *Content) inPayload(payload []byte) bool {
 	return true
 }
 
-// hasText consumes one JSON value from d, and reports whether it has the given text at path. The path ends in a dot, as
+// hasTextAtPath consumes one JSON value from d, and reports whether it has the given text at path. The path ends in a dot, as
 // in "order.id.". Array elements share the path of their array, and field names may themselves contain dots.
-func hasText(d *jsontext.Decoder, path, text string) (found bool, err error) {
+func hasTextAtPath(d *jsontext.Decoder, path, text string) (found bool, err error) {
 	token, err := d.ReadToken()
 	if err != nil {
 		return false, err
@@ -422,7 +422,7 @@ func hasText(d *jsontext.Decoder, path, text string) (found bool, err error) {
 				err = d.SkipValue()
 			} else {
 				var here bool
-				here, err = hasText(d, rest, text)
+				here, err = hasTextAtPath(d, rest, text)
 				found = found || here
 			}
 			if err != nil {
@@ -431,7 +431,7 @@ func hasText(d *jsontext.Decoder, path, text string) (found bool, err error) {
 		}
 	case '[':
 		for d.PeekKind() != ']' {
-			here, err := hasText(d, path, text)
+			here, err := hasTextAtPath(d, path, text)
 			if err != nil {
 				return false, err
 			}

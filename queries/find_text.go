@@ -9,14 +9,14 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// words holds the lower-case terms of a full-text search. A message matches if every term occurs in one of its fields.
+// searchTerms holds the lower-case terms of a full-text search. A message matches if every term occurs in one of its fields.
 // Numbers match only as a whole: 4711 matches order-4711, but not 47110.
-type words []string
+type searchTerms []string
 
-func wordsOf(text string) words { return strings.Fields(strings.ToLower(text)) }
+func parseSearchTerms(text string) searchTerms { return strings.Fields(strings.ToLower(text)) }
 
-// in reports whether each word is in one of the texts, in whatever case.
-func (w words) in(texts ...[]byte) bool {
+// allOccurIn reports whether each word is in one of the texts, in whatever case.
+func (w searchTerms) allOccurIn(texts ...[]byte) bool {
 	if len(w) == 0 {
 		return true
 	}
@@ -35,18 +35,18 @@ func (w words) in(texts ...[]byte) bool {
 	return true
 }
 
-// rarePart returns the most selective part of the search terms: a number, or else the longest part. It is ASCII, which
+// mostSelectivePart returns the most selective part of the search terms: a number, or else the longest part. It is ASCII, which
 // PostgreSQL compares quickly, or "" if there is no such part.
-func (w words) rarePart() string {
-	number := w.longest(func(c rune) bool { return c >= utf8.RuneSelf || unicode.IsLetter(c) })
+func (w searchTerms) mostSelectivePart() string {
+	number := w.longestPart(func(c rune) bool { return c >= utf8.RuneSelf || unicode.IsLetter(c) })
 	if len(number) > 2 {
 		return number
 	}
-	return w.longest(func(c rune) bool { return c >= utf8.RuneSelf })
+	return w.longestPart(func(c rune) bool { return c >= utf8.RuneSelf })
 }
 
-// longest splits the words at the characters for which ends is true, and returns the longest part.
-func (w words) longest(ends func(rune) bool) (longest string) {
+// longestPart splits the words at the characters for which ends is true, and returns the longest part.
+func (w searchTerms) longestPart(ends func(rune) bool) (longest string) {
 	for _, word := range w {
 		for _, part := range strings.FieldsFunc(word, ends) {
 			if len(part) > len(longest) {
@@ -87,29 +87,29 @@ func unescaped(text []byte) []byte {
 
 // The bytes of context before the match in an excerpt, and the excerpt's total length.
 const (
-	excerptBefore = 60
-	excerptBytes  = 200
+	excerptBytesBeforeMatch = 60
+	excerptBytes            = 200
 )
 
 // excerpt returns a part of the first text that has one of the words, or else the beginning of the first text.
-func (w words) excerpt(texts ...[]byte) string {
-	if rare := w.rarePart(); rare != "" {
-		w = append(words{rare}, w...)
+func (w searchTerms) excerpt(texts ...[]byte) string {
+	if rare := w.mostSelectivePart(); rare != "" {
+		w = append(searchTerms{rare}, w...)
 	}
 	for i, text := range texts {
 		texts[i] = bytes.ToValidUTF8(unescaped(text), nil)
 		lower := bytes.ToLower(texts[i])
 		for _, word := range w {
 			if at := indexOfWord(lower, word); at >= 0 {
-				return cutText(texts[i], at-excerptBefore)
+				return excerptFrom(texts[i], at-excerptBytesBeforeMatch)
 			}
 		}
 	}
-	return cutText(texts[0], 0)
+	return excerptFrom(texts[0], 0)
 }
 
-// cutText returns an excerpt of the text from a byte offset, on a single line. Binary data has no excerpt.
-func cutText(text []byte, from int) string {
+// excerptFrom returns an excerpt of the text from a byte offset, on a single line. Binary data has no excerpt.
+func excerptFrom(text []byte, from int) string {
 	from = min(max(from, 0), len(text))
 	end := min(from+excerptBytes, len(text))
 	part := strings.Join(strings.Fields(strings.ToValidUTF8(string(text[from:end]), "")), " ")

@@ -70,13 +70,13 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 	if err != nil {
 		return flow, err
 	}
-	err = q.fromHistory(ctx, func(q *Queries) error {
+	err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
 		b, err := q.flowStart(ctx, id, f.Allow)
 		if err != nil {
 			return err
 		}
 		w := newFlowWalk(q, f, after)
-		if flow, err = w.read(ctx, b); err == nil && w.indexLags {
+		if flow, err = w.readPage(ctx, b); err == nil && w.causesIndexLags {
 			flow.Behind, err = q.causesLagReason(ctx)
 		}
 		return err
@@ -86,8 +86,8 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 
 // flowStart looks up the message whose flow is requested. The optional allow callback checks that the caller may access
 // its channel.
-func (q *Queries) flowStart(ctx context.Context, id eventstore.MessageID, allow func(string) error) (*beginning, error) {
-	b, err := q.beginning(ctx, id)
+func (q *Queries) flowStart(ctx context.Context, id eventstore.MessageID, allow func(string) error) (*messageCreation, error) {
+	b, err := q.findCreation(ctx, id)
 	switch {
 	case err != nil:
 		return nil, err
@@ -103,21 +103,21 @@ func (q *Queries) flowStart(ctx context.Context, id eventstore.MessageID, allow 
 // check applies the default limit, and returns the place after which the page begins.
 func (f *FlowFilter) check() (after flowSortKey, err error) {
 	if f.Scope != "" && !slices.Contains(FlowScopes(), f.Scope) {
-		return after, invalid("scope", "must be all, direct, ancestors or descendants")
+		return after, invalidFieldError("scope", "must be all, direct, ancestors or descendants")
 	}
 	if f.Limit, err = checkLimit(f.Limit); err != nil || f.Cursor == "" {
 		return after, err
 	}
-	m, err := parseKeysetCursor(flowPrefix, f.Cursor)
-	after.id = eventstore.MessageID(m.number)
-	_, _ = fmt.Sscanf(m.text, "%d.%d", &after.branch, &after.generation) // the comparison below detects a parse error
+	m, err := parseKeysetCursor(flowCursorPrefix, f.Cursor)
+	after.id = eventstore.MessageID(m.sortNumber)
+	_, _ = fmt.Sscanf(m.sortText, "%d.%d", &after.branch, &after.generation) // the comparison below detects a parse error
 	if err != nil || after.id < 1 || after.branch < 0 || after.generation < 0 || after.cursor() != f.Cursor {
-		return after, invalid("cursor", "must be the nextCursor of an earlier page")
+		return after, invalidFieldError("cursor", "must be the nextCursor of an earlier page")
 	}
 	return after, nil
 }
 
-const flowPrefix = "o."
+const flowCursorPrefix = "o."
 
 // flowSortKey is the sort key of a message in a flow, from near to far. All edges into a message exist from its creation,
 // so its key is stable while the flow grows, and no page repeats or skips it.
@@ -129,25 +129,25 @@ type flowSortKey struct {
 	id         eventstore.MessageID
 }
 
-func (p flowSortKey) follows(other flowSortKey) bool {
+func (p flowSortKey) sortsAfter(other flowSortKey) bool {
 	return cmp.Or(cmp.Compare(p.branch, other.branch), cmp.Compare(p.generation, other.generation), cmp.Compare(p.id, other.id)) > 0
 }
 
 func (p flowSortKey) cursor() string {
-	return keysetCursor{int64(p.id), fmt.Sprintf("%d.%d", p.branch, p.generation)}.cursor(flowPrefix)
+	return keysetCursor{int64(p.id), fmt.Sprintf("%d.%d", p.branch, p.generation)}.encode(flowCursorPrefix)
 }
 
-func (r *lineageNode) inFlow() FlowMessage {
-	m := FlowMessage{Member: r.Member, CausedBy: r.beginning.CausedBy, Attempts: r.folded.Attempts, PublishedAt: r.beginning.At}
+func (r *lineageNode) toFlowMessage() FlowMessage {
+	m := FlowMessage{Member: r.Member, CausedBy: r.creation.CausedBy, Attempts: r.currentState.Attempts, PublishedAt: r.creation.At}
 	if i := slices.IndexFunc(r.Events, func(e Event) bool { return e.Kind == eventstore.MessageDelivered }); i >= 0 {
 		m.DeliveredAt = &r.Events[i].At
 	}
-	if len(r.Events) > 0 && r.Events[0].Position == r.beginning.Position {
+	if len(r.Events) > 0 && r.Events[0].Position == r.creation.Position {
 		m.Publisher = r.Events[0].Actor
 	}
 	switch r.State {
 	case Dead, Acked, Discarded, Purged, Expired, Redriven:
-		m.SettledAt, m.Reason, m.Cancelled = &r.changedAt, r.folded.Reason, r.folded.Cancelled
+		m.SettledAt, m.Reason, m.Cancelled = &r.changedAt, r.currentState.Reason, r.currentState.Cancelled
 	default:
 	}
 	return m

@@ -33,7 +33,7 @@ left join lateral leat_core.event(m.origin) o on true
 left join lateral leat_core.event(nullif(m.position, m.origin)) e on true
 order by m.n`
 
-func (l liveLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
+func (l liveLog) excerpts(ctx context.Context, list []messageCreation) ([]excerpt, error) {
 	origins, positions := make([]int64, len(list)), make([]int64, len(list))
 	for i := range list {
 		origins[i], positions[i] = int64(list[i].Origin), int64(list[i].Position)
@@ -41,12 +41,12 @@ func (l liveLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, err
 	return queryWithGenericPlan(ctx, l.q.pool, pgx.RowToStructByPos[excerpt], excerptsSQL, origins, positions, previewBytes+1)
 }
 
-func (a *archivedLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
+func (a *archivedLog) excerpts(ctx context.Context, list []messageCreation) ([]excerpt, error) {
 	all := make([]excerpt, len(list))
 	return all, completeExcerpts(ctx, a, list, all)
 }
 
-func (t *tieredLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
+func (t *tieredLog) excerpts(ctx context.Context, list []messageCreation) ([]excerpt, error) {
 	all, err := t.liveLog.excerpts(ctx, list)
 	if err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func (t *tieredLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, 
 }
 
 // completeExcerpts reads the missing excerpts one by one. Content that is gone, or is being erased, stays missing.
-func completeExcerpts(ctx context.Context, from source, list []beginning, all []excerpt) error {
+func completeExcerpts(ctx context.Context, from eventSource, list []messageCreation, all []excerpt) error {
 	for i := range list {
 		if all[i].Found {
 			continue
@@ -74,8 +74,8 @@ func completeExcerpts(ctx context.Context, from source, list []beginning, all []
 	return nil
 }
 
-// describe fills in what the content says about a message.
-func (m *FlowMessage) describe(e excerpt) {
+// fillFromExcerpt fills in what the content says about a message.
+func (m *FlowMessage) fillFromExcerpt(e excerpt) {
 	var headers map[string]json.RawMessage
 	if !e.Found || json.Unmarshal(e.Headers, &headers) != nil {
 		return

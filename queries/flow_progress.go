@@ -68,9 +68,9 @@ func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, all
 func (q *Queries) flowProgress(
 	ctx context.Context, id eventstore.MessageID, allow func(string) error,
 ) (progress FlowProgress, found map[eventstore.MessageID]bool, err error) {
-	var streamed []beginning
-	ready := map[int]*beginning{} // by the index of its step
-	err = q.fromPrimary(ctx, func(q *Queries) error {
+	var streamed []messageCreation
+	ready := map[int]*messageCreation{} // by the index of its step
+	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
 		start, err := q.flowStart(ctx, id, allow)
 		if err != nil {
 			return err
@@ -80,24 +80,24 @@ func (q *Queries) flowProgress(
 		if err != nil {
 			return err
 		}
-		progress, found, streamed = FlowProgress{Unconfirmed: w.indexLags, TooLarge: w.exhausted}, w.found, nil
+		progress, found, streamed = FlowProgress{Unconfirmed: w.causesIndexLags, TooLarge: w.limitReached}, w.found, nil
 		clear(ready)
 		for _, r := range members {
-			m, t := r.folded, r.failures
+			m, t := r.currentState, r.failures
 			if r.State == "" { // the state is unknown, because only the start of a long history was read
 				if m, err = q.message(ctx, r.ID, nil); err != nil {
 					return err
 				}
-				t = failureDetails{backsOff: m.Attempts > 0, failure: failureText(m.Reason, m.ErrorClass, m.Detail)}
+				t = failureDetails{inRetryBackoff: m.Attempts > 0, failure: failureText(m.Reason, m.ErrorClass, m.Detail)}
 				progress.TooLarge = progress.TooLarge || m.State == Redriven // a redrive made a copy that the traversal did not reach
 			} else {
 				m.State = r.State
 			}
 			if m.State == Streamed || m.State == Trimmed {
-				streamed = append(streamed, r.beginning)
-			} else if step, open := stepInQueue(&m, t); open {
-				if step.State == Ready && len(ready) < maxObstacleLookups {
-					ready[len(progress.Steps)] = &r.beginning
+				streamed = append(streamed, r.creation)
+			} else if step, open := queueFlowStep(&m, t); open {
+				if step.State == Ready && len(ready) < maxBlockerLookups {
+					ready[len(progress.Steps)] = &r.creation
 				}
 				progress.Steps = append(progress.Steps, step)
 			}
@@ -105,33 +105,33 @@ func (q *Queries) flowProgress(
 		return nil
 	})
 	if err == nil && len(ready) > 0 {
-		err = q.findObstacles(ctx, progress.Steps, ready)
+		err = q.fillDeliveryBlockers(ctx, progress.Steps, ready)
 	}
 	if err != nil || len(streamed) == 0 {
 		return progress, found, err
 	}
-	steps, err := q.stepsOfPoints(ctx, streamed)
+	steps, err := q.unfinishedPointSteps(ctx, streamed)
 	progress.Steps = append(progress.Steps, steps...)
 	return progress, found, err
 }
 
 // descendants returns a message and all its descendants, in the order of their ids.
-func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*lineageNode, error) {
-	w.beginnings[start.ID] = start
-	line, err := w.ascend(ctx, start.ID)
+func (w *flowWalk) descendants(ctx context.Context, start *messageCreation) ([]*lineageNode, error) {
+	w.creationByID[start.ID] = start
+	line, err := w.addAncestors(ctx, start.ID)
 	if err == nil {
 		err = w.addDescendants(ctx, line)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return w.visit(ctx, slices.Sorted(maps.Keys(w.found)))
+	return w.loadNodes(ctx, slices.Sorted(maps.Keys(w.found)))
 }
 
 // failureDetails holds the details of a message's failures and retries, collected from its events.
 type failureDetails struct {
 	failure            string    // why its last attempt failed, or why it was dead-lettered
-	backsOff           bool      // the due time is a retry backoff, not set by a publisher, a snooze or an operator
+	inRetryBackoff     bool      // the due time is a retry backoff, not set by a publisher, a snooze or an operator
 	retryAt            time.Time // when the retry backoff ends
 	removedByRetention bool      // it was a dead letter until deadLetterRetention removed it
 }
@@ -141,21 +141,21 @@ func (t *failureDetails) applyEvent(e *eventstore.Event) {
 	reason, detail, class := failureOf(e.Data)
 	switch e.Kind {
 	case eventstore.MessageRetried:
-		t.backOff(e, failureText(class, detail))
+		t.recordBackoff(e, failureText(class, detail))
 	case eventstore.MessageLeaseExpired:
-		t.backOff(e, failureText("its lease expired", class, detail))
+		t.recordBackoff(e, failureText("its lease expired", class, detail))
 	case eventstore.MessageDeadLettered:
 		*t = failureDetails{failure: failureText(reason, class, detail)}
 	case eventstore.MessagePurged:
 		t.removedByRetention = reason == "retention"
 	default: // a change of only the priority keeps the due time
-		t.backsOff = t.backsOff && e.DueAt != nil && e.DueAt.Equal(t.retryAt)
+		t.inRetryBackoff = t.inRetryBackoff && e.DueAt != nil && e.DueAt.Equal(t.retryAt)
 	}
 }
 
-func (t *failureDetails) backOff(e *eventstore.Event, failure string) {
+func (t *failureDetails) recordBackoff(e *eventstore.Event, failure string) {
 	if *t = (failureDetails{failure: failure}); e.DueAt != nil {
-		t.backsOff, t.retryAt = true, *e.DueAt
+		t.inRetryBackoff, t.retryAt = true, *e.DueAt
 	}
 }
 
@@ -163,12 +163,12 @@ func failureText(parts ...string) string {
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), ": ")
 }
 
-func stepInQueue(m *Message, t failureDetails) (step FlowStep, open bool) {
+func queueFlowStep(m *Message, t failureDetails) (step FlowStep, open bool) {
 	step = FlowStep{ID: m.ID, Channel: m.Channel, Status: StepPending, State: m.State, Error: t.failure}
 	switch {
 	case m.State == Dead || t.removedByRetention:
 		step.Status = StepFailed
-	case m.State == Delayed && !t.backsOff:
+	case m.State == Delayed && !t.inRetryBackoff:
 		step.Status = StepDelayed
 	case m.State != Ready && m.State != InFlight && m.State != Delayed:
 		return step, false
@@ -176,12 +176,12 @@ func stepInQueue(m *Message, t failureDetails) (step FlowStep, open bool) {
 	return step, true
 }
 
-// maxObstacleLookups is the number of ready messages whose obstacles are looked up. A response lists no more steps than that.
-const maxObstacleLookups = 100
+// maxBlockerLookups is the number of ready messages whose obstacles are looked up. A response lists no more steps than that.
+const maxBlockerLookups = 100
 
-// obstaclesSQL finds what keeps ready messages from being delivered: a pause of the queue, or in a FIFO queue the key's
+// deliveryBlockersSQL finds what keeps ready messages from being delivered: a pause of the queue, or in a FIFO queue the key's
 // first waiting message if that is delayed, or else a message of the key that is in flight.
-const obstaclesSQL = `-- queries.obstacles
+const deliveryBlockersSQL = `-- queries.obstacles
 select m.step, c.paused, coalesce(b.first_id, 0), b.due_at
 from unnest($1::integer[], $2::integer[], $3::text[], $4::bigint[]) m (step, channel, key, id)
 cross join lateral (select c.paused, c.mode from leat.channels c where c.id = m.channel offset 0) c
@@ -204,8 +204,8 @@ left join lateral (
     limit 1
 ) b on true`
 
-// findObstacles adds to the steps of ready messages what they wait for, apart from a consumer.
-func (q *Queries) findObstacles(ctx context.Context, steps []FlowStep, ready map[int]*beginning) error {
+// fillDeliveryBlockers adds to the steps of ready messages what they wait for, apart from a consumer.
+func (q *Queries) fillDeliveryBlockers(ctx context.Context, steps []FlowStep, ready map[int]*messageCreation) error {
 	var (
 		indexes, channels []int32
 		keys              []string
@@ -221,14 +221,14 @@ func (q *Queries) findObstacles(ctx context.Context, steps []FlowStep, ready map
 			steps[i].Paused, steps[i].Behind, steps[i].BehindUntil = found.Paused, found.Behind, found.BehindUntil
 		}
 		return i, err
-	}, obstaclesSQL, indexes, channels, keys, ids)
+	}, deliveryBlockersSQL, indexes, channels, keys, ids)
 	return err
 }
 
-// stepsOfPointsSQL finds the replication points that have not finished with the messages. It ignores a point whose
+// unfinishedPointStepsSQL finds the replication points that have not finished with the messages. It ignores a point whose
 // filter omits the message, however far it lags. It looks up a failure reason only if the point has parked the message
 // (set it aside), or a partition's latest failure was on that message.
-const stepsOfPointsSQL = `-- queries.stepsOfPoints
+const unfinishedPointStepsSQL = `-- queries.stepsOfPoints
 select m.n::integer,
        p.name,
        o.outcome = 'parked',
@@ -251,9 +251,9 @@ where case o.outcome
 end
 order by m.n, p.name`
 
-// stepsOfPoints returns a FlowStep for each replication point that has yet to process one of the given stream messages,
+// unfinishedPointSteps returns a FlowStep for each replication point that has yet to process one of the given stream messages,
 // or has parked it (set it aside after a failure).
-func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowStep, error) {
+func (q *Queries) unfinishedPointSteps(ctx context.Context, list []messageCreation) ([]FlowStep, error) {
 	channels, offsets, positions := make([]int32, len(list)), make([]int64, len(list)), make([]int64, len(list))
 	for i, b := range list {
 		channels[i], offsets[i], positions[i] = int32(b.ChannelID), int64(*b.Offset), int64(b.Position)
@@ -280,5 +280,5 @@ func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowSt
 			step.Error, step.retrying = failureText("retrying", reason.String), true
 		}
 		return step, nil
-	}, stepsOfPointsSQL, channels, offsets, positions)
+	}, unfinishedPointStepsSQL, channels, offsets, positions)
 }

@@ -16,11 +16,11 @@ type Event struct {
 	Channel string // "" if the event belongs to no channel
 }
 
-// nearDistance divides the search for a message's events. walkSQL scans the channel's events up to this many positions after
+// lateEventDistanceSQL divides the search for a message's events. scanNearbyEventsSQL scans the channel's events up to this many positions after
 // the message's ID. lateEventsSQL looks up the later ones in an index.
-const nearDistance = "16384" // distance in log positions from a message's ID; must match the index events_late
+const lateEventDistanceSQL = "16384" // distance in log positions from a message's ID; must match the index events_late
 
-// walkSQL is a recursive query that finds the events of message m that closely follow it in the log, using the index
+// scanNearbyEventsSQL is a recursive query that finds the events of message m that closely follow it in the log, using the index
 // events_batches. It starts at m.after, which is the message's ID or one of its events. Each step finds the channel's
 // next event that lists the message's ID. It takes only as many steps as the outer query needs, and stops at the
 // message's final event. While the message waits, each unrelated event costs one index entry and one list of IDs.
@@ -32,8 +32,8 @@ const nearDistance = "16384" // distance in log positions from a message's ID; m
 // to another channel after dead-lettering. These have almost the same timestamp, so the scan stops at the first clearly
 // later event.
 //
-// Republish events can occur at any time, so this query skips them, and republishedSQL finds them.
-const walkSQL = `
+// Republish events can occur at any time, so this query skips them, and republishEventsSQL finds them.
+const scanNearbyEventsSQL = `
     with recursive steps as (
         select m.after as position, e.kind, e.at, e.data, true as named, false as cut,
             e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.redriven') as ended, false as probe
@@ -51,15 +51,15 @@ const walkSQL = `
             from (
                 select b.position, b.kind, b.at, b.data,
                     row_number() over () as n,
-                    b.position - m.id <= ` + nearDistance + ` and ` + namesSQL + ` as named,
-                    b.position - m.id > ` + nearDistance + ` or coalesce(b.at > s.at + interval '10 s' and (
+                    b.position - m.id <= ` + lateEventDistanceSQL + ` and ` + eventListsMessageSQL + ` as named,
+                    b.position - m.id > ` + lateEventDistanceSQL + ` or coalesce(b.at > s.at + interval '10 s' and (
                         s.position >= m.death
                         or s.ended
                         or s.kind = 'message.expired'
                         or (s.kind = 'message.published' and m.unsettled)), false) as late
                 from (
                     select b.position, b.kind, b.at, b.data, b.message_ids, b.message_ranges
-                    from leat_core.closed_batches(m.channel, m.id, s.position, m.id + ` + nearDistance + `, leat_core.active_from()) b
+                    from leat_core.closed_batches(m.channel, m.id, s.position, m.id + ` + lateEventDistanceSQL + `, leat_core.active_from()) b
                     where leat_core.active_from() > 1 and s.position < leat_core.active_from()
                     union all
                     (select b.position, b.kind, b.at, b.data, b.message_ids, b.message_ranges
@@ -82,61 +82,61 @@ const walkSQL = `
     )
 `
 
-const walkedSQL = `
+const nearbyEventPositionsSQL = `
     select s.position, s.cut
     from steps s
     where (s.named or s.cut)
       and s.kind is not null`
 
-// namesSQL tests whether event b lists the ID of message m. It excludes republishes and erasures, which republishedSQL
-// and erasedSQL find.
-const namesSQL = `((m.id = any (b.message_ids) or coalesce(b.message_ranges @> m.id, false))
+// eventListsMessageSQL tests whether event b lists the ID of message m. It excludes republishes and erasures, which republishEventsSQL
+// and erasureEventSQL find.
+const eventListsMessageSQL = `((m.id = any (b.message_ids) or coalesce(b.message_ranges @> m.id, false))
                         and b.kind <> 'message.erased'
                         and (b.kind <> 'message.routed' or b.data ->> 'cause' <> 'republish'))`
 
 // lateEventsSQL uses the index events_late to find the events of message m that occurred long after its publish. It is
-// skipped if the scan of nearby events (walkSQL) has already found the message's final event. The condition compares a
+// skipped if the scan of nearby events (scanNearbyEventsSQL) has already found the message's final event. The condition compares a
 // difference of positions, so that the planner does not choose the primary key instead.
 const lateEventsSQL = `
     select b.position, false as cut
     from leat_core.closed_late(m.channel, m.id, leat_core.active_from()) b
-    where leat_core.active_from() > 1 and m.id < leat_core.active_from()` + isLateSQL + `
+    where leat_core.active_from() > 1 and m.id < leat_core.active_from()` + isLateEventSQL + `
     union all
     select b.position, false
     from leat.events b
-    where b.channel_id = m.channel` + spreadSQL + ` = 0
-      and b.message_ids[1] = m.id` + isLateSQL + `
+    where b.channel_id = m.channel` + inLateEventsIndexSQL + ` = 0
+      and b.message_ids[1] = m.id` + isLateEventSQL + `
     union all
     select b.position, false
     from (values (4096), (1048576)) w (spread)
     join leat.events b
-        on b.channel_id = m.channel` + spreadSQL + ` = w.spread
-        and b.message_ids[1] between m.id - w.spread and m.id + w.spread` + isLateSQL + `
+        on b.channel_id = m.channel` + inLateEventsIndexSQL + ` = w.spread
+        and b.message_ids[1] between m.id - w.spread and m.id + w.spread` + isLateEventSQL + `
     union all
     select b.position, false
     from leat.events b
-    where b.channel_id = m.channel` + spreadSQL + ` = -1` + isLateSQL
+    where b.channel_id = m.channel` + inLateEventsIndexSQL + ` = -1` + isLateEventSQL
 
-const spreadSQL = `
+const inLateEventsIndexSQL = `
       and leat_core.is_active(b.position)
       and leat_core.spread(b.position, b.message_ids, b.message_ranges)`
 
-const isLateSQL = `
+const isLateEventSQL = `
       and b.message_ids is not null
-      and b.position - m.id > ` + nearDistance + `
-      and ` + namesSQL + `
+      and b.position - m.id > ` + lateEventDistanceSQL + `
+      and ` + eventListsMessageSQL + `
       and coalesce((select bool_or(s.ended and not s.probe) from steps s where s.named), false) = false`
 
-// republishedSQL finds the events that published m again, on the index events_rare.
-const republishedSQL = `
+// republishEventsSQL finds the events that published m again, on the index events_rare.
+const republishEventsSQL = `
     select r.position, false as cut
     from leat_core.rare_events('{message.routed}', array[m.channel], m.id) r
     where r.data ->> 'cause' = 'republish'
       and m.id = any (r.message_ids)`
 
-// erasedSQL finds the event that erased message m. That event may be anywhere in the log, but the message's leat-erased
+// erasureEventSQL finds the event that erased message m. That event may be anywhere in the log, but the message's leat-erased
 // header has its position.
-const erasedSQL = `
+const erasureEventSQL = `
     select r.position, false as cut
     from leat_core.event(m.id) p
     cross join lateral leat_core.event(case when p.payload is null then (p.headers ->> 'leat-erased')::bigint end) r
@@ -164,8 +164,8 @@ from (
         ) a (after)
     ) m
     cross join lateral (
-        ` + walkSQL + `
-        (` + walkedSQL + `
+        ` + scanNearbyEventsSQL + `
+        (` + nearbyEventPositionsSQL + `
           and s.position > $3
         limit $6)
         union all
@@ -176,12 +176,12 @@ from (
         order by l.position
         limit $6)
         union all
-        (` + republishedSQL + `
+        (` + republishEventsSQL + `
           and r.position > $3::bigint
         order by r.position
         limit $6)
         union all
-        (` + erasedSQL + `
+        (` + erasureEventSQL + `
           and r.position > $3::bigint)
     ) s
     order by s.position
@@ -192,9 +192,9 @@ left join leat.channels c on c.id = e.channel_id
 order by e.position`
 
 // eventColumns are the columns of leat.events e and leat.channels c that scanEvent reads.
-const eventColumns = beforePayload + `e.payload` + afterPayload
+const eventColumns = columnsBeforePayload + `e.payload` + columnsAfterPayload
 
-const beforePayload = `e.position,
+const columnsBeforePayload = `e.position,
        e.at,
        e.kind::text,
        coalesce(e.channel_id, 0),
@@ -206,7 +206,7 @@ const beforePayload = `e.position,
        e.routing_key,
        `
 
-const afterPayload = `,
+const columnsAfterPayload = `,
        e.content_type,
        e.headers,
        coalesce(e.actor, ''),
@@ -228,12 +228,12 @@ type History struct {
 // History returns all events that name a message, in order and in pages. The second result
 // is the cursor of the next page, or "" on the last page.
 func (q *Queries) History(ctx context.Context, id eventstore.MessageID, f HistoryFilter) (h History, next string, err error) {
-	after, limit, err := checkPage(f.Cursor, f.Limit)
+	after, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return h, "", err
 	}
-	err = q.fromHistory(ctx, func(q *Queries) error {
-		b, err := q.beginning(ctx, id)
+	err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
+		b, err := q.findCreation(ctx, id)
 		if err == nil && b == nil {
 			return q.messageNotFound(ctx, id)
 		}
@@ -255,7 +255,7 @@ type HistoryFilter struct {
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
 }
 
-func (q *Queries) history(ctx context.Context, b *beginning, after cursor, limit int) (page []Event, next string, err error) {
+func (q *Queries) history(ctx context.Context, b *messageCreation, after cursor, limit int) (page []Event, next string, err error) {
 	page, err = q.source.history(ctx, b, after, limit+1)
 	if err != nil {
 		return nil, "", err
@@ -267,16 +267,16 @@ func (q *Queries) history(ctx context.Context, b *beginning, after cursor, limit
 	return page, next, nil
 }
 
-func (l liveLog) history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error) {
-	deaths, err := l.q.deaths(ctx, []beginning{*b})
+func (l liveLog) history(ctx context.Context, b *messageCreation, after cursor, limit int) ([]Event, error) {
+	deaths, err := l.q.deadLetterPositions(ctx, []messageCreation{*b})
 	if err != nil {
 		return nil, err
 	}
-	return queryWithGenericPlan(ctx, l.q.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.isOutsideQueue(), limit)
+	return queryWithGenericPlan(ctx, l.q.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.inExchangeOrStream(), limit)
 }
 
 // eachEvent visits the whole history of a message, page by page.
-func (q *Queries) eachEvent(ctx context.Context, b *beginning, visit func(Event) (more bool)) error {
+func (q *Queries) eachEvent(ctx context.Context, b *messageCreation, visit func(Event) (more bool)) error {
 	for after := cursor(0); ; {
 		page, next, err := q.history(ctx, b, after, MaxLimit)
 		if err != nil {
@@ -294,9 +294,9 @@ func (q *Queries) eachEvent(ctx context.Context, b *beginning, visit func(Event)
 	}
 }
 
-// deathsSQL finds the position of the event that dead-lettered each message, which is stored in its queue row. The
+// deadLetterPositionsSQL finds the position of the event that dead-lettered each message, which is stored in its queue row. The
 // result only shortens a search of the log, so the statement checks just the 100 nearest rows.
-const deathsSQL = `-- queries.deaths
+const deadLetterPositionsSQL = `-- queries.deaths
 select m.n,
        d.position
 from unnest($1::bigint[], $2::integer[]) with ordinality m (id, channel, n)
@@ -320,10 +320,10 @@ cross join lateral (
 // dead-lettering of a live message.
 const infinitePosition = eventstore.Position(math.MaxInt64)
 
-// deaths returns the position at which each message was dead-lettered, or infinitePosition. A dead letter's history ends there, so
+// deadLetterPositions returns the position at which each message was dead-lettered, or infinitePosition. A dead letter's history ends there, so
 // later events need not be searched. This is only an optimization: during a rebuild of the queue views, and on a
 // replica, it returns never for all messages.
-func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstore.Position, error) {
+func (q *Queries) deadLetterPositions(ctx context.Context, messages []messageCreation) ([]eventstore.Position, error) {
 	ids, channels, list := messageParameters(messages)
 	for i := range list {
 		list[i] = infinitePosition
@@ -337,8 +337,8 @@ func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstor
 	)
 	batch := &pgx.Batch{}
 	batch.Queue(lockTimeoutSQL, "100ms")
-	batch.Queue(plansSQL)
-	batch.Queue(deathsSQL, ids, channels).Query(func(rows pgx.Rows) error {
+	batch.Queue(plannerSettingsSQL)
+	batch.Queue(deadLetterPositionsSQL, ids, channels).Query(func(rows pgx.Rows) error {
 		_, err := pgx.ForEachRow(rows, []any{&n, &death}, func() error {
 			list[n-1] = death
 			return nil
@@ -353,7 +353,7 @@ func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstor
 }
 
 // messageParameters returns the messages' IDs and channels as statement parameters, and a slice for the results.
-func messageParameters(messages []beginning) (ids []int64, channels []int32, list []eventstore.Position) {
+func messageParameters(messages []messageCreation) (ids []int64, channels []int32, list []eventstore.Position) {
 	for _, b := range messages {
 		ids = append(ids, int64(b.ID))
 		channels = append(channels, int32(b.ChannelID))

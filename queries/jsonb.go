@@ -26,8 +26,8 @@ func objectOf(text []byte) jsonbObject {
 	return o
 }
 
-// text serializes the object as jsonb does, with its keys sorted by length and then bytewise.
-func (o jsonbObject) text() json.RawMessage {
+// marshal serializes the object as jsonb does, with its keys sorted by length and then bytewise.
+func (o jsonbObject) marshal() json.RawMessage {
 	text := []byte{'{'}
 	for i, name := range slices.SortedFunc(maps.Keys(o), func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) }) {
 		if i > 0 {
@@ -46,7 +46,7 @@ func mergeObjects(a, b []byte) json.RawMessage {
 	}
 	o := objectOf(a)
 	maps.Copy(o, objectOf(b))
-	return o.text()
+	return o.marshal()
 }
 
 // withoutMembers removes members from a JSON object, like the jsonb operator -.
@@ -58,7 +58,7 @@ func withoutMembers(data []byte, names ...string) json.RawMessage {
 	for _, name := range names {
 		delete(o, name)
 	}
-	return o.text()
+	return o.marshal()
 }
 
 // textAt extracts the text at a path, like the jsonb operator #>>. It returns false for null.

@@ -9,7 +9,7 @@ import (
 // projections/key_page.sql describes its elements.
 type keyBasis []int64
 
-const keyBasisLength = 4
+const keyBasisFieldCount = 4
 
 func (b keyBasis) String() string {
 	parts := make([]string, len(b))
@@ -24,21 +24,21 @@ func (b keyBasis) String() string {
 func (f KeyFilter) snapshotBasis() (basis keyBasis, err error) {
 	switch {
 	case f.Snapshot == nil && f.Basis != "":
-		return nil, invalid("basis", "needs the version of its snapshot")
+		return nil, invalidFieldError("basis", "needs the version of its snapshot")
 	case f.Snapshot == nil:
 		return nil, nil
 	case *f.Snapshot < 0:
-		return nil, invalid("snapshot", "must not be negative")
+		return nil, invalidFieldError("snapshot", "must not be negative")
 	case f.From != 0 || f.Backwards:
-		return nil, invalid("snapshot", "cannot be combined with from or backwards")
+		return nil, invalidFieldError("snapshot", "cannot be combined with from or backwards")
 	case f.Basis == "":
 		return nil, nil
 	}
 	parts := strings.Split(f.Basis, ".")
 	for _, part := range parts {
 		n, err := strconv.ParseInt(part, 36, 64)
-		if err != nil || len(parts) != keyBasisLength {
-			return nil, invalid("basis", "must be the basis of an earlier response")
+		if err != nil || len(parts) != keyBasisFieldCount {
+			return nil, invalidFieldError("basis", "must be the basis of an earlier response")
 		}
 		basis = append(basis, n)
 	}

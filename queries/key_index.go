@@ -26,8 +26,8 @@ type indexSearch struct {
 	channels   []eventstore.ChannelID // nil: all
 }
 
-// keyed reports whether the search is for a routing key or a dedup id.
-func (s indexSearch) keyed() bool {
+// hasKeyOrDedupID reports whether the search is for a routing key or a dedup id.
+func (s indexSearch) hasKeyOrDedupID() bool {
 	return s.dedupID != "" || (s.routingKey != nil && *s.routingKey != "")
 }
 
@@ -58,9 +58,9 @@ func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all positionRa
 	return p, err
 }
 
-// toRead returns the log range to read and the candidate positions in it. The positions are nil, meaning scan the whole
+// rangeAndCandidates returns the log range to read and the candidate positions in it. The positions are nil, meaning scan the whole
 // range, if the key index does not cover it or the candidates are so dense that a scan is cheaper.
-func (p searchRange) toRead() (positionRange, []eventstore.Position) {
+func (p searchRange) rangeAndCandidates() (positionRange, []eventstore.Position) {
 	if !p.indexed {
 		return p.positionRange, nil
 	}

@@ -56,15 +56,15 @@ type LineageFilter struct {
 // family, it has the members closest to the path from the origin to the message. With a cursor, it has the message, its
 // copies after the cursor, and their copies.
 func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f LineageFilter) (Lineage, error) {
-	after, limit, err := checkPage(f.Cursor, f.Limit)
+	after, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return Lineage{}, err
 	}
 	var (
 		l        Lineage
-		streamed []beginning
+		streamed []messageCreation
 	)
-	err = q.fromHistory(ctx, func(q *Queries) error {
+	err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
 		path, err := q.ancestry(ctx, id, maxAncestors)
 		if err == nil && len(path) == 0 {
 			return q.messageNotFound(ctx, id)
@@ -74,7 +74,7 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 			// as truncated.
 			l = Lineage{MessageID: id, OriginID: path[len(path)-1].Origin, Truncated: path[len(path)-1].Parent != 0}
 			slices.Reverse(path)
-			streamed, err = q.family(ctx, &l, path, eventstore.MessageID(after), limit)
+			streamed, err = q.fillLineageMembers(ctx, &l, path, eventstore.MessageID(after), limit)
 		}
 		if err != nil || after != 0 {
 			return err
@@ -86,34 +86,34 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 		return err
 	})
 	if err == nil && f.PointFailures && len(streamed) > 0 && q.pool != nil { // an archive has no points
-		l.PointFailures, err = q.failuresOfPoints(ctx, streamed)
+		l.PointFailures, err = q.failedPointSteps(ctx, streamed)
 	}
 	return l, wrap(err, "read lineage of message %d", id)
 }
 
-// family fills in the members of a lineage, and returns those that have entered a stream.
-func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, after eventstore.MessageID, limit int) (streamed []beginning, err error) {
+// fillLineageMembers fills in the members of a lineage, and returns those that have entered a stream.
+func (q *Queries) fillLineageMembers(ctx context.Context, l *Lineage, path []messageCreation, after eventstore.MessageID, limit int) (streamed []messageCreation, err error) {
 	depth := 0
 	if after != 0 {
 		depth = len(path) - 1
 	}
-	f := &family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, remaining: limit}
-	if err := f.grow(ctx, path[depth:], after); err != nil {
+	f := &family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, capacityLeft: limit}
+	if err := f.addWithDescendants(ctx, path[depth:], after); err != nil {
 		return nil, err
 	}
 	f.members[path[depth].ID].walk(depth, func(m Member) {
 		l.Members = append(l.Members, m)
 		l.Truncated = l.Truncated || m.NextCopies != "" || m.NextEvents != ""
 		if m.State == Streamed || m.State == Trimmed {
-			streamed = append(streamed, f.members[m.ID].beginning)
+			streamed = append(streamed, f.members[m.ID].creation)
 		}
 	})
 	return streamed, nil
 }
 
-// failuresOfPoints is like stepsOfPoints, but omits the points that only lag or are paused.
-func (q *Queries) failuresOfPoints(ctx context.Context, streamed []beginning) (failures []FlowStep, err error) {
-	steps, err := q.stepsOfPoints(ctx, streamed)
+// failedPointSteps is like unfinishedPointSteps, but omits the points that only lag or are paused.
+func (q *Queries) failedPointSteps(ctx context.Context, streamed []messageCreation) (failures []FlowStep, err error) {
+	steps, err := q.unfinishedPointSteps(ctx, streamed)
 	for _, step := range steps {
 		if step.Status == StepFailed || step.retrying {
 			failures = append(failures, step)
@@ -138,7 +138,7 @@ func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, mo
 				return l, err
 			}
 			m.Events = append(m.Events, page.Events...)
-			more -= max(len(page.Events), familyEvents) // even an empty page uses up some of the event budget, so the loop always ends
+			more -= max(len(page.Events), maxEventsPerMember) // even an empty page uses up some of the event budget, so the loop always ends
 		}
 		l.Truncated = l.Truncated || m.NextEvents != "" || m.NextCopies != ""
 	}

@@ -62,15 +62,15 @@ limit $4`
 // Links lists links by id. The second result is the cursor of the next page, or "" on the
 // last page. It works without the queue views.
 func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next string, err error) {
-	after, limit, err := checkPage(f.Cursor, f.Limit)
+	after, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
-	source, err := q.filterChannel(ctx, f.Source)
+	source, err := q.optionalChannelID(ctx, f.Source)
 	if err != nil {
 		return nil, "", wrap(err, "list links")
 	}
-	target, err := q.filterChannel(ctx, f.Target)
+	target, err := q.optionalChannelID(ctx, f.Target)
 	if err != nil {
 		return nil, "", wrap(err, "list links")
 	}
@@ -85,8 +85,8 @@ func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next s
 	return page, next, nil
 }
 
-// filterChannel finds the channel of a filter. nil means all channels.
-func (q *Queries) filterChannel(ctx context.Context, name string) (*eventstore.ChannelID, error) {
+// optionalChannelID finds the channel of a filter. nil means all channels.
+func (q *Queries) optionalChannelID(ctx context.Context, name string) (*eventstore.ChannelID, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -103,7 +103,7 @@ func (q *Queries) Link(ctx context.Context, id eventstore.LinkID) (Link, error) 
 	if err != nil {
 		return Link{}, wrap(err, "look at link %d", id)
 	}
-	link, err := optionalRow(rows, scanLink, eventstore.NewError(eventstore.LinkNotFound, "There is no link %d.", id))
+	link, err := rowOrNotFound(rows, scanLink, eventstore.NewError(eventstore.LinkNotFound, "There is no link %d.", id))
 	return link, wrap(err, "look at link %d", id)
 }
 

@@ -12,24 +12,24 @@ import (
 
 // LogReader reads the log in order, or in reverse order, piece by piece.
 type LogReader struct {
-	primary       *Queries
-	queries       *Queries // where the next events are read: the primary or the replica
-	filter        EventsFilter
-	channels      []eventstore.ChannelID
-	eventsLeft    int                   // how many more events the reader may return
-	remaining     positionRange         // positions that are still to be read
-	to            eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
-	mayBeHeldBack bool                  // open transactions may hold some events back
-	window        positionRange         // the range of log positions that one filtered query scans
-	candidates    []eventstore.Position // the only events of the window that may match; nil: any
-	indexed       int                   // number of candidate events that the key index has returned so far
-	narrowed      bool                  // the current position range was cheap to scan, so the page may continue past it
-	rows          int                   // how many rows to ask for next
-	maxBytes      int                   // bytes that the next chunk may have
-	message       *beginning            // the message whose events the filter selects, if any
-	historyCursor cursor                // when filtering by message: the last event read from its history
-	restore       *Event                // a pending log.restored event, which a tailing reader gets despite its filter
-	row           eventRow              // scan buffer, reused for every row
+	primary             *Queries
+	queries             *Queries // where the next events are read: the primary or the replica
+	filter              EventsFilter
+	channels            []eventstore.ChannelID
+	eventsLeft          int                   // how many more events the reader may return
+	remaining           positionRange         // positions that are still to be read
+	endPosition         eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
+	mayAwaitOpenTx      bool                  // open transactions may hold some events back
+	window              positionRange         // the range of log positions that one filtered query scans
+	candidates          []eventstore.Position // the only events of the window that may match; nil: any
+	indexCandidateCount int                   // number of candidate events that the key index has returned so far
+	windowWasCheap      bool                  // the current position range was cheap to scan, so the page may continue past it
+	nextRowLimit        int                   // how many rows to ask for next
+	maxBytes            int                   // bytes that the next chunk may have
+	filterMessage       *messageCreation      // the message whose events the filter selects, if any
+	historyCursor       cursor                // when filtering by message: the last event read from its history
+	pendingRestoreEvent *Event                // a pending log.restored event, which a tailing reader gets despite its filter
+	row                 eventRow              // scan buffer, reused for every row
 }
 
 // positionRange is a range of positions from low to high, both inclusive.
@@ -44,21 +44,21 @@ func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 	if err != nil {
 		return nil, err
 	}
-	r := &LogReader{primary: q, queries: q, filter: f, eventsLeft: f.Limit, rows: firstChunkRows, maxBytes: maxChunkBytes, window: positionRange{1, 0}}
+	r := &LogReader{primary: q, queries: q, filter: f, eventsLeft: f.Limit, nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, window: positionRange{1, 0}}
 	if f.Limit == 0 {
 		r.eventsLeft = math.MaxInt
 	}
-	if r.remaining, r.to, err = q.positionsFor(ctx, &f, after); err != nil {
+	if r.remaining, r.endPosition, err = q.positionsFor(ctx, &f, after); err != nil {
 		return nil, wrap(err, "read the log")
 	}
-	r.mayBeHeldBack = r.remaining.high < r.to && !f.Follow
-	if r.mayBeHeldBack && f.Backwards {
+	r.mayAwaitOpenTx = r.remaining.high < r.endPosition && !f.Follow
+	if r.mayAwaitOpenTx && f.Backwards {
 		err = r.awaitOpenTransactions(ctx)
 	} else {
 		err = r.chooseServer(ctx)
 	}
 	if err == nil && (f.From > 0 || after > 0) {
-		err = r.findRestore(ctx)
+		err = r.findRestoreEvent(ctx)
 	}
 	if err != nil {
 		return nil, wrap(err, "read the log")
@@ -69,7 +69,7 @@ func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 // chooseServer selects the server that returns the next events: the standby or the primary. It also looks up the
 // channels of the filter again, because a new channel may have the name.
 func (r *LogReader) chooseServer(ctx context.Context) error {
-	return r.primary.fromLog(ctx, func(q *Queries) (err error) {
+	return r.primary.runPreferringReplica(ctx, func(q *Queries) (err error) {
 		r.queries = q
 		r.channels, err = q.channelsNamed(ctx, r.filter.Channel)
 		return err
@@ -79,12 +79,12 @@ func (r *LogReader) chooseServer(ctx context.Context) error {
 // Done reports whether everything was read, up to the end of the log when ReadLog was called,
 // or up to the limit.
 func (r *LogReader) Done() bool {
-	return (r.remaining.empty() && !r.mayBeHeldBack) || r.eventsLeft <= 0
+	return (r.remaining.empty() && !r.mayAwaitOpenTx) || r.eventsLeft <= 0
 }
 
 // awaitOpenTransactions waits for open transactions. After that, the reader can read up to the end.
 func (r *LogReader) awaitOpenTransactions(ctx context.Context) error {
-	settled, err := r.primary.log.Settle(ctx, r.to, r.filter.Until, r.primary.timeout)
+	settled, err := r.primary.log.Settle(ctx, r.endPosition, r.filter.Until, r.primary.openTxTimeout)
 	if err != nil {
 		return err
 	}
@@ -92,7 +92,7 @@ func (r *LogReader) awaitOpenTransactions(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.remaining.high, r.mayBeHeldBack = min(settled, durable, r.to), false
+	r.remaining.high, r.mayAwaitOpenTx = min(settled, durable, r.endPosition), false
 	return r.chooseServer(ctx)
 }
 
@@ -113,7 +113,7 @@ func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) err
 	}
 	err := r.chooseServer(ctx)
 	if err == nil {
-		err = r.findRestore(ctx)
+		err = r.findRestoreEvent(ctx)
 	}
 	return wrap(err, "read the log")
 }
@@ -123,7 +123,7 @@ func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) err
 func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 	low := r.remaining.low
 	inOrder := func(e *Event) {
-		r.emitRestore(e.Position, visit)
+		r.emitRestoreEvent(e.Position, visit)
 		visit(e)
 	}
 	err := r.readMore(ctx, low, inOrder)
@@ -131,7 +131,7 @@ func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 		r.queries = r.primary
 		err = r.readMore(ctx, low, inOrder)
 	}
-	r.emitRestore(r.remaining.low, visit)
+	r.emitRestoreEvent(r.remaining.low, visit)
 	return wrap(err, "read the log")
 }
 
@@ -146,12 +146,12 @@ func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit
 	switch {
 	case r.Done():
 	case r.filter.MessageID != 0:
-		return r.nextOfMessage(ctx, visit)
+		return r.readMessageHistory(ctx, visit)
 	default:
 		err = r.next(ctx, visit)
 	}
 	if err == nil && !r.filter.Backwards && !r.filter.Kept {
-		if err = r.queries.checkBegin(ctx, low); err == nil && !r.filter.AcrossGaps {
+		if err = r.queries.checkNotBeforeLogStart(ctx, low); err == nil && !r.filter.AcrossGaps {
 			err = r.queries.checkGaps(ctx, low, low)
 		}
 	}
@@ -165,15 +165,15 @@ func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 			return err
 		}
 	}
-	limit := min(r.rows, r.eventsLeft)
-	c, err := r.read(ctx, limit, visit)
-	if err != nil && c.events == 0 {
+	limit := min(r.nextRowLimit, r.eventsLeft)
+	c, err := r.readChunk(ctx, limit, visit)
+	if err != nil && c.eventCount == 0 {
 		return err
 	}
-	r.eventsLeft -= c.events
-	r.rows = c.next(r.rows)
+	r.eventsLeft -= c.eventCount
+	r.nextRowLimit = c.nextRowLimit(r.nextRowLimit)
 	switch {
-	case err != nil || c.truncated || c.events == limit: // there may be more events
+	case err != nil || c.truncated || c.eventCount == limit: // there may be more events
 	case r.filter.Backwards:
 		c.last = r.window.low
 	default:
@@ -188,39 +188,39 @@ func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	f := &r.filter
 	p := searchRange{positionRange: r.remaining}
-	if s := (indexSearch{f.RoutingKey, f.DedupID, r.channels}); s.keyed() || (f.Channel != "" && !f.onlyBatches()) {
+	if s := (indexSearch{f.RoutingKey, f.DedupID, r.channels}); s.hasKeyOrDedupID() || (f.Channel != "" && !f.matchesOnlyBatchEvents()) {
 		// Fetch more index candidates each time, in case the other conditions reject most of them.
-		if p, err = r.queries.searchIndex(ctx, s, r.remaining, f.Backwards, min(max(r.eventsLeft, r.indexed), chunkEvents)); err != nil {
+		if p, err = r.queries.searchIndex(ctx, s, r.remaining, f.Backwards, min(max(r.eventsLeft, r.indexCandidateCount), maxChunkEvents)); err != nil {
 			return err
 		}
 	}
 	if p.indexed {
-		r.indexed += len(p.positions)
-		r.narrowed = r.indexed < windowEvents
-		r.openIndexed(p)
+		r.indexCandidateCount += len(p.positions)
+		r.windowWasCheap = r.indexCandidateCount < maxWindowEvents
+		r.openIndexedWindow(p)
 		return nil
 	}
-	part, err := r.queries.narrow(ctx, p.positionRange, f.Backwards)
+	part, err := r.queries.limitPartitionSpan(ctx, p.positionRange, f.Backwards)
 	if r.window, r.candidates = part, nil; err == nil && f.selective() {
 		r.window, err = r.nextWindow(ctx, part)
 	}
-	r.narrowed = r.window == part && part != r.remaining
+	r.windowWasCheap = r.window == part && part != r.remaining
 	return err
 }
 
-// openIndexed skips to the first candidate event that the key index returned in p, and restricts the next reads to
+// openIndexedWindow skips to the first candidate event that the key index returned in p, and restricts the next reads to
 // those candidates.
-func (r *LogReader) openIndexed(p searchRange) {
+func (r *LogReader) openIndexedWindow(p searchRange) {
 	switch {
 	case len(p.positions) == 0 && r.filter.Backwards:
 		r.remaining.high = p.low - 1
 	case len(p.positions) == 0:
 		r.remaining.low = p.high + 1
 	case r.filter.Backwards:
-		r.window, r.candidates = p.toRead()
+		r.window, r.candidates = p.rangeAndCandidates()
 		r.remaining.high = r.window.high
 	default:
-		r.window, r.candidates = p.toRead()
+		r.window, r.candidates = p.rangeAndCandidates()
 		r.remaining.low = r.window.low
 	}
 }
@@ -243,25 +243,25 @@ func (r *LogReader) lastRead() eventstore.Position {
 	return r.remaining.low - 1
 }
 
-// nextOfMessage reads the next events of a message's history.
-func (r *LogReader) nextOfMessage(ctx context.Context, visit func(*Event)) (err error) {
-	if r.message == nil {
-		r.message, err = r.queries.beginning(ctx, r.filter.MessageID)
-		if err == nil && r.message == nil {
+// readMessageHistory reads the next events of a message's history.
+func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) (err error) {
+	if r.filterMessage == nil {
+		r.filterMessage, err = r.queries.findCreation(ctx, r.filter.MessageID)
+		if err == nil && r.filterMessage == nil {
 			err = r.queries.checkRetained(ctx, eventstore.Position(r.filter.MessageID))
 		}
 	}
 	if err != nil {
 		return err
 	}
-	if r.message == nil {
+	if r.filterMessage == nil {
 		r.remaining.low = r.remaining.high + 1
 		return nil
 	}
 	if r.filter.Backwards {
 		return r.historyBackwards(ctx, visit)
 	}
-	page, next, err := r.queries.history(ctx, r.message, r.historyCursor, MaxLimit)
+	page, next, err := r.queries.history(ctx, r.filterMessage, r.historyCursor, MaxLimit)
 	if err != nil {
 		return err
 	}
@@ -292,7 +292,7 @@ func (r *LogReader) nextOfMessage(ctx context.Context, visit func(*Event)) (err 
 func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) error {
 	var last []Event // the newest events that match
 	keep := min(r.eventsLeft, MaxLimit)
-	err := r.queries.eachEvent(ctx, r.message, func(e Event) bool {
+	err := r.queries.eachEvent(ctx, r.filterMessage, func(e Event) bool {
 		if e.Position >= r.remaining.low && e.Position <= r.remaining.high && r.filter.matches(&e, r.channels) {
 			if last = append(last, e); len(last) > 2*keep {
 				last = slices.Clone(last[len(last)-keep:])
@@ -317,38 +317,38 @@ func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) er
 	return nil
 }
 
-// restoreAcrossSQL finds the first log.restored event whose database restore may have lost the event just before
+// findRestoreEventSQL finds the first log.restored event whose database restore may have lost the event just before
 // position $1.
-const restoreAcrossSQL = `-- queries.restoreAcross
+const findRestoreEventSQL = `-- queries.restoreAcross
 select coalesce(min(e.position), 0)
 from leat_core.log_notes('log.restored', $1::bigint - 1) e
 where (select h.restored from leat.home h) >= $1
   and (e.data ->> 'lastPosition')::bigint < $1 - 1`
 
-// findRestore checks whether a reader that tails the log has read events that a database restore has since lost. If so,
+// findRestoreEvent checks whether a reader that tails the log has read events that a database restore has since lost. If so,
 // it saves the log.restored event, so that the reader gets it even though its filter excludes it.
-func (r *LogReader) findRestore(ctx context.Context) error {
+func (r *LogReader) findRestoreEvent(ctx context.Context) error {
 	if f := &r.filter; !f.Follow || f.Backwards || (!f.selective() && f.MessageID == 0) {
 		return nil
 	}
 	var at eventstore.Position
-	if err := r.primary.pool.QueryRow(ctx, restoreAcrossSQL, pgx.QueryExecModeCacheDescribe, r.remaining.low).Scan(&at); err != nil || at == 0 {
+	if err := r.primary.pool.QueryRow(ctx, findRestoreEventSQL, pgx.QueryExecModeCacheDescribe, r.remaining.low).Scan(&at); err != nil || at == 0 {
 		return err
 	}
 	unfiltered := LogReader{queries: r.primary, window: positionRange{at, at}, maxBytes: maxChunkBytes}
-	_, err := unfiltered.read(ctx, 1, func(e *Event) {
+	_, err := unfiltered.readChunk(ctx, 1, func(e *Event) {
 		if r.filter.MessageID != 0 || !r.filter.matches(e, r.channels) {
-			r.restore = new(e.clone())
+			r.pendingRestoreEvent = new(e.clone())
 		}
 	})
 	return err
 }
 
-// emitRestore passes the pending database restore event, if any, to visit once, provided that it precedes the given
+// emitRestoreEvent passes the pending database restore event, if any, to visit once, provided that it precedes the given
 // position.
-func (r *LogReader) emitRestore(next eventstore.Position, visit func(*Event)) {
-	if r.restore != nil && r.restore.Position < next {
-		visit(r.restore)
-		r.restore = nil
+func (r *LogReader) emitRestoreEvent(next eventstore.Position, visit func(*Event)) {
+	if r.pendingRestoreEvent != nil && r.pendingRestoreEvent.Position < next {
+		visit(r.pendingRestoreEvent)
+		r.pendingRestoreEvent = nil
 	}
 }

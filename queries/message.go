@@ -32,7 +32,7 @@ select clock_timestamp(),
 from leat_core.event($1) o
 cross join leat_core.event($2) e`
 
-func (l liveLog) content(ctx context.Context, b *beginning, m *Message) (now time.Time, err error) {
+func (l liveLog) content(ctx context.Context, b *messageCreation, m *Message) (now time.Time, err error) {
 	err = l.q.pool.QueryRow(ctx, contentSQL, b.Origin, b.Position).Scan(&now, &m.PublishedAt, &m.Payload, &m.ContentType, &m.Headers, &m.CausedBy)
 	if errors.Is(err, pgx.ErrNoRows) { // the origin of a copy has left the log
 		err = errors.Join(l.checkRetained(ctx, eventstore.Position(b.Origin)), err)
@@ -48,9 +48,9 @@ func (q *Queries) Message(ctx context.Context, id eventstore.MessageID) (Message
 }
 
 func (q *Queries) messageFromLog(ctx context.Context, id eventstore.MessageID, asOf *Moment) (m Message, err error) {
-	from := q.fromHistory
+	from := q.runOnLogOrArchive
 	if asOf != nil {
-		from = q.fromLog
+		from = q.runPreferringReplica
 	}
 	err = from(ctx, func(q *Queries) error {
 		m, err = q.message(ctx, id, asOf)
@@ -61,7 +61,7 @@ func (q *Queries) messageFromLog(ctx context.Context, id eventstore.MessageID, a
 
 // message returns the message at a moment. nil means now.
 func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Moment) (Message, error) {
-	b, err := q.beginning(ctx, id)
+	b, err := q.findCreation(ctx, id)
 	if err != nil {
 		return Message{}, err
 	}
@@ -76,7 +76,7 @@ func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Mo
 			return Message{}, err
 		}
 	}
-	known, err := q.readEffects(ctx)
+	known, err := q.readTransitions(ctx)
 	if err != nil {
 		return Message{}, err
 	}
@@ -117,7 +117,7 @@ func (m *Message) applyImplicitChanges(now time.Time, deleted bool) {
 }
 
 // initialMessage returns a message's initial state, without its content.
-func initialMessage(b *beginning) Message {
+func initialMessage(b *messageCreation) Message {
 	m := Message{
 		ID:          b.ID,
 		OriginID:    b.Origin,
@@ -142,7 +142,7 @@ func initialMessage(b *beginning) Message {
 }
 
 // apply applies one event to a message.
-func (m *Message) apply(e *eventstore.Event, known effects) {
+func (m *Message) apply(e *eventstore.Event, known transitionsByKind) {
 	does, ok := known[e.Kind]
 	if !ok {
 		if e.Kind == eventstore.MessageRouted && m.State == Unroutable && routeCause(e.Data) != CauseRepublish {

@@ -93,7 +93,7 @@ with runs as (
             union all
             select * from leat.queue_runs r where r.channel_id = $1 and ` + delayedRunsSQL + `
             union all
-            select * from leat.queue_runs r where r.channel_id = $1 and ` + heldRunsSQL + `
+            select * from leat.queue_runs r where r.channel_id = $1 and ` + inFlightRunsSQL + `
             union all
             select * from leat.queue_runs r where r.channel_id = $1 and ` + fifoRunsSQL + `
             union all
@@ -116,7 +116,7 @@ with runs as (
     union all
     (select * from leat.queue_runs r where r.channel_id = $1 and ` + delayedRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + heldRunsSQL + ` and ` + runsAfterCursorSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + inFlightRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
     (select * from leat.queue_runs r where r.channel_id = $1 and ` + fifoRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
@@ -132,7 +132,7 @@ with runs as (
         from (
             select * from leat.queue_runs r where r.channel_id = $1 and ` + waitingRunsSQL + `
             union all
-            select * from leat.queue_runs r where r.channel_id = $1 and ` + heldRunsSQL + `
+            select * from leat.queue_runs r where r.channel_id = $1 and ` + inFlightRunsSQL + `
             union all
             select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + `
         ) r
@@ -152,7 +152,7 @@ with runs as (
         ) r
     )
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and ` + hasKeySQL + ` and ` + heldRunsSQL + ` and ` + runsAfterCursorSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + hasKeySQL + ` and ` + inFlightRunsSQL + ` and ` + runsAfterCursorSQL + `)
     union all
     (select * from leat.queue_runs r where r.channel_id = $1 and r.routing_key = $10 and ` + deadRunsSQL + ` and ` + runsAfterCursorSQL + `)
 )` + messagesOfRunsSQL + ` and coalesce(r.routing_key, i.key) = $10` + pageOfMessagesSQL
@@ -165,26 +165,26 @@ const (
 // Conditions of the partial indexes of leat.queue_runs. They also exclude states that the
 // filter does not want.
 const (
-	readyRunsSQL   = `r.state = ` + sqlReady + ` and not r.fifo and coalesce($4::smallint, ` + sqlReady + `) = ` + sqlReady
-	dueRunsSQL     = `(r.state = ` + sqlInFlight + ` or (r.state = ` + sqlDelayed + ` and not r.fifo)) and coalesce(r.state = ` + sqlDelayed + `, false) and r.due_at <= statement_timestamp() and $4::smallint = ` + sqlReady
-	delayedRunsSQL = `r.state = ` + sqlDelayed + ` and r.first_id > 0 and coalesce(not r.fifo, false) and coalesce($4::smallint, ` + sqlDelayed + `) = ` + sqlDelayed + ` and ` + inStateSQL
-	fifoRunsSQL    = `r.state <= ` + sqlDelayed + ` and r.fifo and exists (select from leat.channels c where c.id = $1 and c.mode = 'fifo') and ` + waitingSQL
-	waitingRunsSQL = `r.state <= ` + sqlDelayed + ` and ` + waitingSQL
-	heldRunsSQL    = `r.state = ` + sqlInFlight + ` and r.first_id > 0 and coalesce($4::smallint, ` + sqlInFlight + `) = ` + sqlInFlight
-	deadRunsSQL    = `r.state = ` + sqlDead + ` and coalesce($4::smallint, ` + sqlDead + `) = ` + sqlDead + ` and ` + causeSQL + ` and ($8::timestamptz is null or r.died_at >= $8) and ($9::timestamptz is null or r.died_at < $9)`
-	waitingSQL     = `coalesce($4::smallint, ` + sqlReady + `) < ` + sqlInFlight + ` and ` + inStateSQL
+	readyRunsSQL          = `r.state = ` + sqlReady + ` and not r.fifo and coalesce($4::smallint, ` + sqlReady + `) = ` + sqlReady
+	dueRunsSQL            = `(r.state = ` + sqlInFlight + ` or (r.state = ` + sqlDelayed + ` and not r.fifo)) and coalesce(r.state = ` + sqlDelayed + `, false) and r.due_at <= statement_timestamp() and $4::smallint = ` + sqlReady
+	delayedRunsSQL        = `r.state = ` + sqlDelayed + ` and r.first_id > 0 and coalesce(not r.fifo, false) and coalesce($4::smallint, ` + sqlDelayed + `) = ` + sqlDelayed + ` and ` + stateFilterSQL
+	fifoRunsSQL           = `r.state <= ` + sqlDelayed + ` and r.fifo and exists (select from leat.channels c where c.id = $1 and c.mode = 'fifo') and ` + waitingStateFilterSQL
+	waitingRunsSQL        = `r.state <= ` + sqlDelayed + ` and ` + waitingStateFilterSQL
+	inFlightRunsSQL       = `r.state = ` + sqlInFlight + ` and r.first_id > 0 and coalesce($4::smallint, ` + sqlInFlight + `) = ` + sqlInFlight
+	deadRunsSQL           = `r.state = ` + sqlDead + ` and coalesce($4::smallint, ` + sqlDead + `) = ` + sqlDead + ` and ` + deadLetterCauseFilterSQL + ` and ($8::timestamptz is null or r.died_at >= $8) and ($9::timestamptz is null or r.died_at < $9)`
+	waitingStateFilterSQL = `coalesce($4::smallint, ` + sqlReady + `) < ` + sqlInFlight + ` and ` + stateFilterSQL
 )
 
-// causeSQL filters dead letters by the reason, detail and error class in $7. A missing detail or error class is
+// deadLetterCauseFilterSQL filters dead letters by the reason, detail and error class in $7. A missing detail or error class is
 // compared as "".
-const causeSQL = `(($7::text[])[1] is null or cause ->> 'reason' = ($7::text[])[1])
+const deadLetterCauseFilterSQL = `(($7::text[])[1] is null or cause ->> 'reason' = ($7::text[])[1])
       and (($7::text[])[2] is null or leat_core.has_detail(cause, ($7::text[])[2]))
       and (($7::text[])[3] is null or coalesce(cause ->> 'errorClass', '') = ($7::text[])[3])`
 
 // A due message is ready, even if the sweeper has not moved it yet.
 const (
-	stateSQL   = `case when r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp() then ` + sqlReady + ` else r.state end`
-	inStateSQL = `($4::smallint is null or $4 = ` + stateSQL + `)`
+	effectiveStateSQL = `case when r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp() then ` + sqlReady + ` else r.state end`
+	stateFilterSQL    = `($4::smallint is null or $4 = ` + effectiveStateSQL + `)`
 )
 
 // Conditions for queue rows whose message IDs straddle the cursor, and for those that start after it.
@@ -195,7 +195,7 @@ const (
 
 const messagesOfRunsSQL = `, page as (
     select i.id, coalesce(i.origin, i.id) as origin, coalesce(r.routing_key, i.key) as routing_key, r.rank, r.deliveries, r.due_at,
-           r.expires_at, r.delivery, r.owner, r.cause, r.died_at, r.headers, ` + stateSQL + ` as shown
+           r.expires_at, r.delivery, r.owner, r.cause, r.died_at, r.headers, ` + effectiveStateSQL + ` as shown
     from runs r
     cross join lateral unnest(r.ids, r.origins, r.keys) i (id, origin, key)
     where i.id > $2`
@@ -203,9 +203,9 @@ const messagesOfRunsSQL = `, page as (
 const pageOfMessagesSQL = `
     order by i.id
     limit $3
-)` + shownMessagesSQL
+)` + selectPageMessagesSQL
 
-const shownMessagesSQL = `
+const selectPageMessagesSQL = `
 select q.id,
        q.origin,
        q.routing_key,
@@ -246,7 +246,7 @@ order by q.id`
 // Messages lists messages of a queue by message id, without taking them. The second result
 // is the cursor of the next page, or "" on the last page.
 func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) (page []Message, next string, err error) {
-	after, limit, err := checkPage(f.Cursor, f.Limit)
+	after, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
@@ -269,7 +269,7 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 	if err != nil {
 		return nil, "", wrap(err, "look into queue %q", queue)
 	}
-	page, next = trimPage(rows, limit, Message.number)
+	page, next = trimPage(rows, limit, Message.cursorID)
 	return setChannel(queue, page), next, nil
 }
 
@@ -282,7 +282,7 @@ func (f *MessagesFilter) check() error {
 		}
 	}
 	if f.Reason != "" && (f.State != Dead || !eventstore.IsDeathReason(f.Reason)) {
-		return invalid("reason", "must be one of %s, of dead messages", strings.Join(eventstore.DeathReasons(), ", "))
+		return invalidFieldError("reason", "must be one of %s, of dead messages", strings.Join(eventstore.DeathReasons(), ", "))
 	}
 	return nil
 }
@@ -296,7 +296,7 @@ func (q *Queries) messagesNow(
 			return err
 		}
 		sql, args := messagesSQL, []any{
-			id, after, limit + 1, state, f.Payload, pageBytes, f.cause(),
+			id, after, limit + 1, state, f.Payload, maxPageBytes, f.deadLetterCauseArg(),
 			optionalTime(f.DiedAfter), optionalTime(f.DiedBefore),
 		}
 		if f.RoutingKey != nil {
@@ -308,12 +308,12 @@ func (q *Queries) messagesNow(
 	return rows, err
 }
 
-// cause returns the dead-letter filters (reason, detail and error class) as the array parameter that causeSQL expects.
-func (f *MessagesFilter) cause() []*string {
+// deadLetterCauseArg returns the dead-letter filters (reason, detail and error class) as the array parameter that deadLetterCauseFilterSQL expects.
+func (f *MessagesFilter) deadLetterCauseArg() []*string {
 	return []*string{nullIfEmpty(f.Reason), f.Detail, f.ErrorClass}
 }
 
-func (m Message) number() int64 { return int64(m.ID) }
+func (m Message) cursorID() int64 { return int64(m.ID) }
 
 // setChannel sets the channel of the messages.
 func setChannel(queue string, page []Message) []Message {
@@ -336,7 +336,7 @@ func stateNumber(s State) (*int16, error) {
 			return &n, nil
 		}
 	}
-	return nil, invalid("state", "must be ready, delayed, inFlight or dead")
+	return nil, invalidFieldError("state", "must be ready, delayed, inFlight or dead")
 }
 
 func scanMessage(row pgx.CollectableRow, total *int) (m Message, err error) {

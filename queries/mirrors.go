@@ -72,11 +72,11 @@ func (q *Queries) Mirror(ctx context.Context, name string) (Mirror, error) {
 	if err != nil {
 		return Mirror{}, wrap(err, "look at mirror %s", name)
 	}
-	mirror, err := optionalRow(rows, pgx.RowToStructByPos[Mirror], none)
+	mirror, err := rowOrNotFound(rows, pgx.RowToStructByPos[Mirror], none)
 	return mirror, wrap(err, "look at mirror %s", name)
 }
 
-const mirrorsOfSQL = `-- queries.MirrorsOf` + mirrorColumns + `
+const mirrorsOfBrokerSQL = `-- queries.MirrorsOf` + mirrorColumns + `
 where $1 = (
     select b.id
     from leat.brokers b
@@ -87,6 +87,6 @@ where $1 = (
 // MirrorsOf lists the mirrors that a broker has to run. The most recently started broker runs all of them, so one that
 // replaces a dead broker takes over at once.
 func (q *Queries) MirrorsOf(ctx context.Context, broker string) ([]Mirror, error) {
-	mirrors, err := collect(ctx, q.pool, pgx.RowToStructByPos[Mirror], mirrorsOfSQL, broker)
+	mirrors, err := collect(ctx, q.pool, pgx.RowToStructByPos[Mirror], mirrorsOfBrokerSQL, broker)
 	return mirrors, wrap(err, "list the mirrors of a broker")
 }

@@ -45,10 +45,10 @@ func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*Pa
 		return s.Arrivals([]string{f.Channel}, max(from, last.position), to, func(w *wire.Event) (bool, error) {
 			e := fromWire(w)
 			d := arrivalDataOf(e)
-			list := arrivalsOf(e, &d)
-			slices.SortFunc(list, func(a, b beginning) int { return cmp.Compare(a.ID, b.ID) })
+			list := creationsOf(e, &d)
+			slices.SortFunc(list, func(a, b messageCreation) int { return cmp.Compare(a.ID, b.ID) })
 			for _, b := range list {
-				if !f.selects(&b) || e.Position == last.position && b.ID <= last.id {
+				if !f.matches(&b) || e.Position == last.position && b.ID <= last.id {
 					continue
 				}
 				m := PastMessage{Message: initialMessage(&b), Position: e.Position}
@@ -73,7 +73,7 @@ func (a *archivedLog) pastRange(ctx context.Context, f *PastFilter) (all positio
 		return all, err
 	}
 	if f.FromOffset != nil && f.ToOffset != nil && *f.ToOffset < *f.FromOffset {
-		return all, invalid("toOffset", "must not be before where the range begins")
+		return all, invalidFieldError("toOffset", "must not be before where the range begins")
 	}
 	c, err := a.archive.Channel(f.Channel, a.end)
 	var names []string
@@ -93,7 +93,7 @@ func (a *archivedLog) pastRange(ctx context.Context, f *PastFilter) (all positio
 	return all, err
 }
 
-func (f *PastFilter) selects(b *beginning) bool {
+func (f *PastFilter) matches(b *messageCreation) bool {
 	return (f.Since.IsZero() || !b.At.Before(f.Since)) && (f.Until.IsZero() || b.At.Before(f.Until)) && f.Pattern.Match(b.RoutingKey) &&
 		(f.FromOffset == nil || b.Offset != nil && *b.Offset >= *f.FromOffset) && (f.ToOffset == nil || b.Offset != nil && *b.Offset <= *f.ToOffset)
 }

@@ -36,14 +36,14 @@ from (
 where a.paused <> a.before or (a.paused is not null and a.before is null)
 order by a.position`
 
-func (l liveLog) pauses(ctx context.Context, list []beginning) ([][]pause, error) {
+func (l liveLog) pauses(ctx context.Context, list []messageCreation) ([][]pauseStateEvent, error) {
 	_, ids, _ := messageParameters(list)
 	all, err := collect(ctx, l.q.pool, scanPause, pausesSQL, slices.Compact(slices.Sorted(slices.Values(ids))))
-	channels := map[eventstore.ChannelID][]pause{}
+	channels := map[eventstore.ChannelID][]pauseStateEvent{}
 	for _, e := range all {
 		channels[e.ChannelID] = append(channels[e.ChannelID], e)
 	}
-	pauses := make([][]pause, len(list))
+	pauses := make([][]pauseStateEvent, len(list))
 	for i := range list {
 		pauses[i] = channels[list[i].ChannelID]
 	}
@@ -53,10 +53,10 @@ func (l liveLog) pauses(ctx context.Context, list []beginning) ([][]pause, error
 // addPauses adds each queue's pause and resume events to the histories of the lineage's messages in that queue. These
 // events delay messages but do not list their IDs, so they need a separate lookup.
 func (f *family) addPauses(ctx context.Context) error {
-	var queued []beginning
+	var queued []messageCreation
 	for _, r := range f.members {
-		if !r.beginning.isOutsideQueue() {
-			queued = append(queued, r.beginning)
+		if !r.creation.inExchangeOrStream() {
+			queued = append(queued, r.creation)
 		}
 	}
 	pauses, err := f.queries.source.pauses(ctx, queued)
@@ -69,19 +69,19 @@ func (f *family) addPauses(ctx context.Context) error {
 	return nil
 }
 
-// pause is an event that sets a queue's policy, and so may pause or resume the queue.
-type pause struct {
+// pauseStateEvent is an event that sets a queue's policy, and so may pause or resume the queue.
+type pauseStateEvent struct {
 	Event
 	reason string // "": the queue is not paused
 }
 
-func scanPause(row pgx.CollectableRow) (e pause, err error) {
+func scanPause(row pgx.CollectableRow) (e pauseStateEvent, err error) {
 	err = row.Scan(&e.ChannelID, &e.Position, &e.At, &e.Kind, &e.Actor, &e.Data, &e.reason)
 	return e, err
 }
 
 // pauseChanges returns the events that began or ended a pause.
-func pauseChanges(all []pause) (list []pause) {
+func pauseChanges(all []pauseStateEvent) (list []pauseStateEvent) {
 	reason := ""
 	for _, e := range all {
 		if e.reason != reason {
@@ -93,7 +93,7 @@ func pauseChanges(all []pause) (list []pause) {
 
 // addPauses adds to a message's history the events that paused or resumed its queue while it was there, and any pause
 // already in effect when it arrived. pauses must be in order.
-func (r *lineageNode) addPauses(pauses []pause) {
+func (r *lineageNode) addPauses(pauses []pauseStateEvent) {
 	begin, end := eventstore.Position(r.ID), eventstore.Position(math.MaxInt64)
 	switch r.State {
 	case Ready, Delayed, InFlight:

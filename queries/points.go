@@ -123,7 +123,7 @@ func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset 
 	var outcome string
 	rows, err := q.pool.Query(ctx, pointOutcomeSQL, stream, name, offset)
 	if err == nil {
-		outcome, err = optionalRow(rows, pgx.RowTo[string], missing)
+		outcome, err = rowOrNotFound(rows, pgx.RowTo[string], missing)
 	}
 	return outcome, wrap(err, "look at point %q of %q", name, stream)
 }

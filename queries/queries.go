@@ -22,32 +22,32 @@ const (
 	MaxLimit     = 1000
 )
 
-// rebuildingRetry is when to ask again while the views are rebuilt.
-const rebuildingRetry = time.Second
+// rebuildingRetryAfter is when to ask again while the views are rebuilt.
+const rebuildingRetryAfter = time.Second
 
 // Queries reads the queue views and the log.
 type Queries struct {
-	pool          *pgxpool.Pool
-	log           *eventstore.Store
-	source        source
-	archive       *archive.Reader // nil: there is none
-	timeout       time.Duration   // how long to wait for open transactions that have published
-	asOfSemaphore chan struct{}   // semaphore, held while a point-in-time query reads the log
-	effects       atomic.Pointer[effects]
+	pool              *pgxpool.Pool
+	log               *eventstore.Store
+	source            eventSource
+	archive           *archive.Reader // nil: there is none
+	openTxTimeout     time.Duration   // how long to wait for open transactions that have published
+	asOfSemaphore     chan struct{}   // semaphore, held while a point-in-time query reads the log
+	cachedTransitions atomic.Pointer[transitionsByKind]
 
 	replica *eventstore.Replica // nil: there is none
 	standby *Queries            // the instance that queries the replica; nil without a replica, and in that instance
 
-	// DeadLetterGroups first samples groupLook queue rows, and then reads as many as it can within groupTime.
-	groupLook int
-	groupTime time.Duration
+	// DeadLetterGroups first samples deadLetterSampleRows queue rows, and then reads as many as it can within deadLetterScanBudget.
+	deadLetterSampleRows int
+	deadLetterScanBudget time.Duration
 }
 
 // New makes Queries for a pool.
 func New(pool *pgxpool.Pool) *Queries {
 	q := &Queries{
-		pool: pool, log: eventstore.New(pool), timeout: eventstore.SettlePatience, asOfSemaphore: make(chan struct{}, 1),
-		groupLook: 100_000, groupTime: time.Second,
+		pool: pool, log: eventstore.New(pool), openTxTimeout: eventstore.SettlePatience, asOfSemaphore: make(chan struct{}, 1),
+		deadLetterSampleRows: 100_000, deadLetterScanBudget: time.Second,
 	}
 	q.source = liveLog{q}
 	return q
@@ -59,16 +59,16 @@ select set_config('lock_timeout', $1, true)`
 const lockViewsSQL = `-- queries.lockViews
 lock table leat.views_alive, leat.queue_runs in access share mode`
 
-// plansSQL sets the planner options for the transaction. It forces index scans, because queue tables swing between
+// plannerSettingsSQL sets the planner options for the transaction. It forces index scans, because queue tables swing between
 // empty and full, so plans must not depend on their size. It also disables JIT, and parallel workers so that a query
 // uses only one CPU.
-const plansSQL = `-- queries.plans
+const plannerSettingsSQL = `-- queries.plans
 select set_config('enable_seqscan', 'off', true),
        set_config('enable_bitmapscan', 'off', true),
        set_config('max_parallel_workers_per_gather', '0', true),
        set_config('jit', 'off', true)`
 
-const viewsAliveSQL = `-- queries.viewsAlive
+const viewsIntactSQL = `-- queries.viewsAlive
 select exists (select from leat.views_alive)`
 
 // readViews runs read in one snapshot of complete queue views. It takes the lock before the
@@ -80,22 +80,22 @@ func (q *Queries) readViews(ctx context.Context, read func(pgx.Tx) error) error 
 		var alive bool
 		batch := &pgx.Batch{}
 		batch.Queue(lockTimeoutSQL, "2s")
-		batch.Queue(plansSQL)
+		batch.Queue(plannerSettingsSQL)
 		batch.Queue(lockViewsSQL)
-		batch.Queue(viewsAliveSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&alive) })
+		batch.Queue(viewsIntactSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&alive) })
 		if err := tx.SendBatch(ctx, batch).Close(); err != nil {
 			return err
 		}
 		if !alive {
-			return rebuilding()
+			return viewsRebuildingError()
 		}
 		return read(tx)
 	})
 	return eventstore.FromPg(err)
 }
 
-// optionalRow reads a row that may be missing.
-func optionalRow[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *eventstore.Error) (T, error) {
+// rowOrNotFound reads a row that may be missing.
+func rowOrNotFound[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *eventstore.Error) (T, error) {
 	v, err := pgx.CollectExactlyOneRow(rows, scan)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return v, missing
@@ -103,9 +103,9 @@ func optionalRow[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *eventstor
 	return v, err
 }
 
-func rebuilding() *eventstore.Error {
+func viewsRebuildingError() *eventstore.Error {
 	e := eventstore.NewError(eventstore.ViewsRebuilding, "The queue views are being rebuilt from the log; try again soon.")
-	e.RetryAfter = rebuildingRetry
+	e.RetryAfter = rebuildingRetryAfter
 	return e
 }
 
@@ -113,7 +113,7 @@ func channelNotFound(name string) *eventstore.Error {
 	return eventstore.NewError(eventstore.ChannelNotFound, "There is no channel %q.", name)
 }
 
-func invalid(field, format string, args ...any) *eventstore.Error {
+func invalidFieldError(field, format string, args ...any) *eventstore.Error {
 	e := eventstore.NewError(eventstore.InvalidField, format, args...)
 	e.Field = field
 	return e
@@ -125,7 +125,7 @@ func checkLimit(limit int) (int, error) {
 	case limit == 0:
 		return DefaultLimit, nil
 	case limit < 0 || limit > MaxLimit:
-		return 0, invalid("limit", "must be from 1 to %d", MaxLimit)
+		return 0, invalidFieldError("limit", "must be from 1 to %d", MaxLimit)
 	default:
 		return limit, nil
 	}
@@ -134,7 +134,7 @@ func checkLimit(limit int) (int, error) {
 // checkText refuses text that PostgreSQL cannot store.
 func checkText(field, text string) error {
 	if strings.IndexByte(text, 0) >= 0 || !utf8.ValidString(text) {
-		return invalid(field, "must be UTF-8 without NUL")
+		return invalidFieldError(field, "must be UTF-8 without NUL")
 	}
 	return nil
 }

@@ -16,11 +16,11 @@ import (
 
 // Limits on one page of a reconciliation. The page ends as soon as it reaches any of them.
 const (
-	reconcileWindow      = 1 << 16   // positions that one statement searches for messages
-	reconcileWindows     = 16        // search statements per page
-	reconcileMessages    = 30_000    // messages checked per page; the last search statement may exceed this
-	reconcileDifferences = 10_000    // differences per page; the last batch may add more
-	maxVisitsPerPage     = 1_000_000 // messages visited per page while traversing descendants
+	reconcileWindowSize   = 1 << 16   // positions that one statement searches for messages
+	maxWindowsPerPage     = 16        // search statements per page
+	maxReconciledPerPage  = 30_000    // messages checked per page; the last search statement may exceed this
+	maxDifferencesPerPage = 10_000    // differences per page; the last batch may add more
+	maxVisitsPerPage      = 1_000_000 // messages visited per page while traversing descendants
 )
 
 // ReconcileFilter selects the messages to check, and says what is expected of them.
@@ -65,7 +65,7 @@ type ReconciledMessage struct {
 // ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
 // they or their descendants stopped.
 type ReconciledApart struct {
-	Reason   string // inProgress, dead, expired, cancelled, recalled, withdrawn or undecided
+	Reason   string // exemptInProgress, dead, expired, cancelled, recalled, withdrawn or undecided
 	Channel  string // "" if the reason is undecided
 	Messages int64
 }
@@ -83,8 +83,8 @@ func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconc
 		c, err = q.beginReconcile(ctx, &f)
 	}
 	if err == nil {
-		err = q.fromHistory(ctx, func(q *Queries) error {
-			r := &reconciler{ReconcileFilter: &f, selects: selects, cursor: c}
+		err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
+			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c}
 			err := r.run(ctx, q.source)
 			page = r.page
 			return err
@@ -93,17 +93,17 @@ func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconc
 	return page, wrap(err, "reconcile %s with %s", f.Source, f.Target)
 }
 
-func (f *ReconcileFilter) period() *EventsFilter {
+func (f *ReconcileFilter) periodFilter() *EventsFilter {
 	return &EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until}
 }
 
 func (f *ReconcileFilter) check() (matching.Filter, error) {
 	selects, badMatch := matching.NewFilter(f.Match)
-	_, badPeriod := f.period().check()
+	_, badPeriod := f.periodFilter().check()
 	faults := []error{badMatch, badPeriod}
 	require := func(holds bool, field, rule string) {
 		if !holds {
-			faults = append(faults, invalid(field, "%s", rule))
+			faults = append(faults, invalidFieldError(field, "%s", rule))
 		}
 	}
 	require(f.Source != "", "source", "must name a channel")
@@ -126,18 +126,18 @@ func (q *Queries) beginReconcile(ctx context.Context, f *ReconcileFilter) (c rec
 			return c, err
 		}
 	}
-	err = q.fromPrimary(ctx, func(q *Queries) error {
+	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
 		if a, alone := q.source.(*archivedLog); alone {
-			if c.horizon, err = a.horizon(); err != nil {
+			if c.horizon, err = a.reconcileHorizon(); err != nil {
 				return err
 			}
 		}
-		period, err := q.source.findRange(ctx, f.period())
+		period, err := q.source.findRange(ctx, f.periodFilter())
 		if err != nil {
 			return err
 		}
 		c.From, c.To, c.Next = period.low, min(period.high, c.Judged), period.low
-		c.Dropped, err = beginsAtDrop(ctx, q.source, f, period.low)
+		c.Dropped, err = isPeriodStartDropped(ctx, q.source, f, period.low)
 		return err
 	})
 	return c, err
@@ -162,9 +162,9 @@ func (q *Queries) requireChannels(ctx context.Context, names []string) (err erro
 	return err
 }
 
-// beginsAtDrop reports whether retention has cut off the start of the period to reconcile, by dropping the events
+// isPeriodStartDropped reports whether retention has cut off the start of the period to reconcile, by dropping the events
 // before its first position, low.
-func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventstore.Position) (bool, error) {
+func isPeriodStartDropped(ctx context.Context, s eventSource, f *ReconcileFilter, low eventstore.Position) (bool, error) {
 	if f.From > 0 || low <= 1 {
 		return false, nil
 	}
@@ -183,7 +183,7 @@ func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventst
 
 // firstEvent returns the lowest position that the log or archive covers, and the position of its first actual event.
 // The latter is capped at the end argument.
-func firstEvent(ctx context.Context, s source, end eventstore.Position) (begin, first eventstore.Position, err error) {
+func firstEvent(ctx context.Context, s eventSource, end eventstore.Position) (begin, first eventstore.Position, err error) {
 	live, _ := s.(liveLog)
 	switch s := s.(type) {
 	case *archivedLog:
@@ -197,22 +197,22 @@ func firstEvent(ctx context.Context, s source, end eventstore.Position) (begin, 
 	if err := live.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
 		return 0, 0, err
 	}
-	first, err = live.q.firstSince(ctx, time.Time{}, begin, end)
+	first, err = live.q.firstPositionSince(ctx, time.Time{}, begin, end)
 	return begin, first, err
 }
 
 // reconciler computes one page.
 type reconciler struct {
 	*ReconcileFilter
-	selects        matching.Filter // nil selects all
+	messageFilter  matching.Filter // nil selects all
 	cursor         reconcileCursor
 	tiers          []effectTier // the archive and the live log, in position order
 	targetArrivals []arrival    // the target channel's messages published within this page's positions, in order
-	work           int
+	visitedCount   int
 	page           Reconciliation
 }
 
-func (r *reconciler) run(ctx context.Context, s source) (err error) {
+func (r *reconciler) run(ctx context.Context, s eventSource) (err error) {
 	c := &r.cursor
 	r.page = Reconciliation{
 		From: c.From, To: c.To, Reached: c.To, Dropped: c.Dropped,
@@ -224,7 +224,7 @@ func (r *reconciler) run(ctx context.Context, s source) (err error) {
 	if r.tiers, err = effectTiers(ctx, s, positionRange{c.Next, c.Seen}, c.Judged); err != nil {
 		return err
 	}
-	messages, last, err := r.readSources(ctx)
+	messages, last, err := r.readSourceMessages(ctx)
 	if err != nil {
 		return err
 	}
@@ -249,21 +249,21 @@ func (r *reconciler) run(ctx context.Context, s source) (err error) {
 // classifyInBatches checks a prefix of the messages, at least one, and returns its length. If a batch has more descendants
 // than a walk can hold, it retries with a smaller one.
 func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) (judged int, err error) {
-	for size := walkBatch; judged < len(messages); {
+	for size := walkBatchSize; judged < len(messages); {
 		batch := messages[judged:min(judged+size, len(messages))]
 		w := &effectWalk{reconciler: r}
 		if err := w.run(ctx, batch); err != nil {
 			return 0, err
 		}
-		if r.work += len(w.nodes); w.truncated && len(batch) > 1 {
+		if r.visitedCount += len(w.nodes); w.truncated && len(batch) > 1 {
 			size = (len(batch) + 3) / 4
 			continue
 		}
 		for i := range batch {
-			r.classify(&batch[i], &w.sources[i], w.lastRun(&w.sources[i]))
+			r.classify(&batch[i], &w.sources[i], w.lastRecallCopyOf(&w.sources[i]))
 		}
 		judged += len(batch)
-		if p := &r.page; r.work >= maxVisitsPerPage || len(p.Missing)+len(p.Repeated)+len(p.Late) >= reconcileDifferences {
+		if p := &r.page; r.visitedCount >= maxVisitsPerPage || len(p.Missing)+len(p.Repeated)+len(p.Late) >= maxDifferencesPerPage {
 			break
 		}
 	}
@@ -273,32 +273,32 @@ func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) 
 // classify classifies a message whose descendants are known, and adds it to the page. A recalled message is counted apart,
 // and its last run is checked as a message of its own. If that run is outside the period, its discrepancies are
 // reported for the recalled message.
-func (r *reconciler) classify(m *arrival, n *effectNode, last lastRun) {
+func (r *reconciler) classify(m *arrival, n *effectNode, last lastRecallCopy) {
 	p := &r.page
 	p.Messages++
 	tooLong := func(end int64) bool { return r.Within != nil && end-m.at > r.Within.Microseconds() }
 	why := n.exemption(tooLong(r.cursor.Now))
 	switch {
-	case m.unknown:
-		r.countExempt(exemption{rank: undecided})
-	case n.superseded && (last.checked && last.id > n.id || !n.recalled):
-		r.countExempt(exemption{recalled, r.Source})
-	case len(n.effects) > 1 && !r.AtLeastOne:
-		p.Repeated = append(p.Repeated, differenceOf(m, n))
-	case n.truncated && (len(n.effects) == 0 || !r.AtLeastOne):
-		r.countExempt(exemption{rank: undecided})
-	case (n.effectWithdrawn || len(n.effects) > 0) && !slices.ContainsFunc(n.effects, func(e targetEffect) bool { return !e.withdrawn }):
-		r.countExempt(exemption{withdrawn, r.Target})
-	case len(n.effects) > 0 && n.superseded:
-		r.countExempt(exemption{recalled, r.Source})
-	case len(n.effects) > 0 && tooLong(n.effects[0].at):
-		p.Late = append(p.Late, differenceOf(m, n))
-	case len(n.effects) > 0:
+	case m.filterUndecidable:
+		r.countExempt(exemption{rank: exemptUndecided})
+	case n.superseded && (last.inReconcileScope && last.id > n.id || !n.recalled):
+		r.countExempt(exemption{exemptRecalled, r.Source})
+	case len(n.targetEffects) > 1 && !r.AtLeastOne:
+		p.Repeated = append(p.Repeated, reconciledMessageOf(m, n))
+	case n.truncated && (len(n.targetEffects) == 0 || !r.AtLeastOne):
+		r.countExempt(exemption{rank: exemptUndecided})
+	case (n.effectWithdrawn || len(n.targetEffects) > 0) && !slices.ContainsFunc(n.targetEffects, func(e targetEffect) bool { return !e.withdrawn }):
+		r.countExempt(exemption{exemptWithdrawn, r.Target})
+	case len(n.targetEffects) > 0 && n.superseded:
+		r.countExempt(exemption{exemptRecalled, r.Source})
+	case len(n.targetEffects) > 0 && tooLong(n.targetEffects[0].at):
+		p.Late = append(p.Late, reconciledMessageOf(m, n))
+	case len(n.targetEffects) > 0:
 		p.Matched++
 	case why.rank != noExemption:
 		r.countExempt(why)
 	default:
-		p.Missing = append(p.Missing, differenceOf(m, n))
+		p.Missing = append(p.Missing, reconciledMessageOf(m, n))
 	}
 }
 
@@ -313,13 +313,13 @@ func (r *reconciler) countExempt(why exemption) {
 	r.page.Apart[i].Messages++
 }
 
-func differenceOf(m *arrival, n *effectNode) ReconciledMessage {
+func reconciledMessageOf(m *arrival, n *effectNode) ReconciledMessage {
 	d := ReconciledMessage{ID: m.id, At: time.UnixMicro(m.at), State: n.state}
-	for _, e := range n.effects {
+	for _, e := range n.targetEffects {
 		d.Effects = append(d.Effects, e.id)
 	}
-	if len(n.effects) > 0 {
-		d.Took = time.Duration(max(0, n.effects[0].at-m.at)) * time.Microsecond
+	if len(n.targetEffects) > 0 {
+		d.Took = time.Duration(max(0, n.targetEffects[0].at-m.at)) * time.Microsecond
 	}
 	return d
 }
@@ -334,8 +334,8 @@ type reconcileCursor struct {
 	After   eventstore.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
 }
 
-// lastPosition is the highest position allowed in a cursor, low enough that adding to it cannot overflow.
-const lastPosition = 1 << 62
+// maxCursorPosition is the highest position allowed in a cursor, low enough that adding to it cannot overflow.
+const maxCursorPosition = 1 << 62
 
 func (c *reconcileCursor) String() string {
 	text, _ := json.Marshal(c) // cannot fail: it has only numbers and strings
@@ -349,9 +349,9 @@ func parseReconcileCursor(s string) (c reconcileCursor, err error) {
 	}
 	text, err := base64.RawURLEncoding.DecodeString(s)
 	if err != nil || json.Unmarshal(text, &c) != nil || c.String() != s ||
-		!slices.IsSorted([]eventstore.Position{1, c.From, c.Next, c.To, c.Judged, c.Seen, lastPosition}) ||
-		!slices.Contains([]string{"", behindTransaction, behindProjection}, c.Behind) {
-		return c, invalid("cursor", "must be the nextCursor of an earlier page")
+		!slices.IsSorted([]eventstore.Position{1, c.From, c.Next, c.To, c.Judged, c.Seen, maxCursorPosition}) ||
+		!slices.Contains([]string{"", lagReasonTransaction, lagReasonProjection}, c.Behind) {
+		return c, invalidFieldError("cursor", "must be the nextCursor of an earlier page")
 	}
 	return c, nil
 }

@@ -12,9 +12,9 @@ import (
 	"leat/eventstore/wire"
 )
 
-// horizon returns the cutoff for reconciling from an archive, which is the archive's end. The time of the last archived
+// reconcileHorizon returns the cutoff for reconciling from an archive, which is the archive's end. The time of the last archived
 // events stands in for the current time, because the archive cannot tell what happened later.
-func (a *archivedLog) horizon() (horizon, error) {
+func (a *archivedLog) reconcileHorizon() (horizon, error) {
 	end, at, err := a.archive.End()
 	return horizon{Judged: end, Seen: a.end, Now: at.UnixMicro()}, err
 }
@@ -23,20 +23,20 @@ func (a *archivedLog) horizon() (horizon, error) {
 type archivedEffectLog struct {
 	archive *archive.Snapshot
 	positionRange
-	horizon  eventstore.Position
+	cutoff   eventstore.Position
 	live     *liveEffectLog // source of the events after the archive's end; nil without a database
-	channels map[*archive.Channel]*channelLife
+	channels map[*archive.Channel]*channelIncarnation
 }
 
 func newArchivedEffectLog(a *archivedLog, r positionRange, judged eventstore.Position, rest *liveEffectLog) *archivedEffectLog {
-	return &archivedEffectLog{a.archive, r, judged, rest, map[*archive.Channel]*channelLife{}}
+	return &archivedEffectLog{a.archive, r, judged, rest, map[*archive.Channel]*channelIncarnation{}}
 }
 
 func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r positionRange, _ bool, visit func(*Event)) (eventstore.Position, error) {
 	last, begun := r.high, false
 	err := a.archive.Arrivals(channels, r.low, r.high, func(e *wire.Event) (bool, error) {
 		if !begun {
-			last, begun = min(last, e.Position+reconcileWindow-1), true
+			last, begun = min(last, e.Position+reconcileWindowSize-1), true
 		}
 		if e.Position <= last {
 			visit(fromWire(e))
@@ -59,7 +59,7 @@ func (a *archivedEffectLog) arrivalsAt(_ context.Context, positions []eventstore
 	return nil
 }
 
-func (a *archivedEffectLog) causes(_ context.Context, ids []eventstore.MessageID, limit int) (claims []claim, err error) {
+func (a *archivedEffectLog) causes(_ context.Context, ids []eventstore.MessageID, limit int) (claims []causalPair, err error) {
 	effects, err := a.archive.Effects(ids, a.high, limit)
 	for i := 0; err == nil && i < len(effects) && len(claims) < limit; i++ {
 		var e *wire.Event
@@ -68,14 +68,14 @@ func (a *archivedEffectLog) causes(_ context.Context, ids []eventstore.MessageID
 		}
 		for _, cause := range arrivalDataOf(&Event{Event: eventstore.Event{Data: e.Data}}).CausedBy {
 			if _, wanted := slices.BinarySearch(ids, cause); wanted {
-				claims = append(claims, claim{cause, effects[i]})
+				claims = append(claims, causalPair{cause, effects[i]})
 			}
 		}
 	}
 	return claims, err
 }
 
-func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
+func (a *archivedEffectLog) changes(_ context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	ids := make([]eventstore.MessageID, len(nodes))
 	for i, n := range nodes {
 		ids[i] = n.id
@@ -83,7 +83,7 @@ func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*
 	var last eventstore.Position // for deduplication: the archive returns an event once per message in it
 	return a.archive.Naming(ids, a.high, func(_ eventstore.MessageID, e *wire.Event) bool {
 		kind := eventstore.Kind(e.Kind)
-		if e.Position != last && e.Channel == c.name && (changeStates[kind] != "" || deliveries && kind == eventstore.MessageDelivered) {
+		if e.Position != last && e.Channel == c.name && (stateByEventKind[kind] != "" || deliveries && kind == eventstore.MessageDelivered) {
 			visit(fromWire(e))
 		}
 		last = e.Position
@@ -93,15 +93,15 @@ func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*
 
 // channelOf returns an archived message's channel. It prefers the database's catalog, if available, because the channel
 // may have changed or been deleted since the events were archived.
-func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channelLife, error) {
+func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channelIncarnation, error) {
 	found, err := a.archive.Channel(m.channelName, m.position)
 	if c := a.channels[found]; c != nil || err != nil {
 		return c, err
 	}
-	c := &channelLife{name: m.channelName, exchange: found.Kind == "exchange", deleted: found.Deleted > 0 && found.Deleted <= a.horizon}
+	c := &channelIncarnation{name: m.channelName, exchange: found.Kind == "exchange", deleted: found.Deleted > 0 && found.Deleted <= a.cutoff}
 	if a.live != nil {
 		var id eventstore.ChannelID
-		err = a.live.q.pool.QueryRow(ctx, channelThenSQL, m.channelName, m.position, nil).Scan(&id, nil, nil, nil)
+		err = a.live.q.pool.QueryRow(ctx, archivedMessageChannelSQL, m.channelName, m.position, nil).Scan(&id, nil, nil, nil)
 		if err == nil {
 			c, err = a.live.channelOf(ctx, &arrival{channelID: id})
 		} else if errors.Is(err, pgx.ErrNoRows) {

@@ -11,7 +11,7 @@ import (
 // indexes as the history query for a single message.
 
 // changeColumns is the select list for events that change message states, in the order that eachChange scans. The last
-// column is a placeholder, in which nearChangesSQL returns the positions of acks that it has merged into one row.
+// column is a placeholder, in which nearbyStateChangesSQL returns the positions of acks that it has merged into one row.
 const changeColumns = `
 select e.position,
        e.kind::text,
@@ -20,26 +20,26 @@ select e.position,
        case when e.kind <> 'message.dead_lettered' then e.data end,
        null::bigint[]`
 
-// isChangeSQL selects a channel's events whose kinds are listed in changeStates and, if $4 is true, its deliveries.
+// isStateChangeSQL selects a channel's events whose kinds are listed in stateByEventKind and, if $4 is true, its deliveries.
 // kinds: leaves + message.dead_lettered + message.recovered + message.routed + message.delivered
-const isChangeSQL = `
+const isStateChangeSQL = `
       and (e.position between $1 and $2 or e.position < 0)
       and e.channel_id = $3
       and e.message_ids is not null
       and ($4 and e.kind = 'message.delivered' or e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.expired', 'message.dead_lettered',
           'message.recovered', 'message.redriven', 'message.routed'))`
 
-// nearChangesSQL reads the events that change message states within the given position ranges, using the index
+// nearbyStateChangesSQL reads the events that change message states within the given position ranges, using the index
 // events_batches. Single-message acks are common, and sending a row costs more than finding it, so they are combined
 // into one result row whose last column lists their positions.
-const nearChangesSQL = `-- queries.nearChanges
+const nearbyStateChangesSQL = `-- queries.nearChanges
 with changes as materialized (
     select e.*, e.kind = 'message.acked' and cardinality(e.message_ids) = 1 as lone
     from unnest($5::bigint[], $6::bigint[]) r (low, high)
     cross join lateral (
         select e.position, e.kind, e.message_ids, e.message_ranges, e.data
         from leat.events e
-        where e.position between r.low and r.high` + isChangeSQL + `
+        where e.position between r.low and r.high` + isStateChangeSQL + `
         offset 0
     ) e
 )` + changeColumns + `
@@ -50,10 +50,10 @@ select 0, 'message.acked', array_agg(e.message_ids[1]), null, null, array_agg(e.
 from changes e
 where e.lone`
 
-// lateChangesSQL uses the index events_late to find events of the messages with IDs $5 to $6 that occurred long after
+// lateStateChangesSQL uses the index events_late to find events of the messages with IDs $5 to $6 that occurred long after
 // their publish. If all those messages are finished ($7 is false), only a republish can still affect them, so the
 // search is skipped unless the channel has one.
-const lateChangesSQL = `-- queries.lateChanges` + changeColumns + `
+const lateStateChangesSQL = `-- queries.lateChanges` + changeColumns + `
 from (
     select e.*
     from (values (0), (4096), (1048576)) w (spread)
@@ -61,13 +61,13 @@ from (
         select e.position, e.kind, e.message_ids, e.message_ranges, e.data
         from leat.events e
         where leat_core.spread(e.position, e.message_ids, e.message_ranges) = w.spread
-          and e.message_ids[1] between $5::bigint - w.spread and $6::bigint + w.spread` + isChangeSQL + `
+          and e.message_ids[1] between $5::bigint - w.spread and $6::bigint + w.spread` + isStateChangeSQL + `
         offset 0
     ) e
     union all
     select e.position, e.kind, e.message_ids, e.message_ranges, e.data
     from leat.events e
-    where leat_core.spread(e.position, e.message_ids, e.message_ranges) = -1` + isChangeSQL + `
+    where leat_core.spread(e.position, e.message_ids, e.message_ranges) = -1` + isStateChangeSQL + `
 ) e
 where (e.message_ranges && int8range($5, $6, '[]') or $5 <= any (e.message_ids) and $6 >= any (e.message_ids))
   and ($7 or exists (
@@ -77,46 +77,46 @@ where (e.message_ranges && int8range($5, $6, '[]') or $5 <= any (e.message_ids) 
 // maxLateLookupGap is the ID distance above which two messages get separate lookups in the index events_late.
 const maxLateLookupGap = 1 << 20
 
-func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
+func (l *liveEffectLog) changes(ctx context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	if c.id == 0 {
 		return nil
 	}
 	// First read the events that closely follow the messages in the log. Most messages reach their final state there,
 	// and so need no lookup in the index events_late.
-	near := splitAtGaps(nodes, nearPositions)
-	for _, p := range l.parts {
+	near := splitAtGaps(nodes, lateEventDistance)
+	for _, p := range l.partitionRanges {
 		var lows, highs []int64
 		for _, group := range near {
 			first, last := eventstore.Position(group[0].id), eventstore.Position(group[len(group)-1].id)
-			if r := (positionRange{max(first, p.low), min(last+nearPositions, p.high)}); !r.empty() {
+			if r := (positionRange{max(first, p.low), min(last+lateEventDistance, p.high)}); !r.empty() {
 				lows, highs = append(lows, int64(r.low)), append(highs, int64(r.high))
 			}
 		}
 		if len(lows) > 0 {
-			if err := l.eachChange(ctx, visit, nearChangesSQL, lows[0], highs[len(highs)-1], c.id, deliveries, lows, highs); err != nil {
+			if err := l.eachChange(ctx, visit, nearbyStateChangesSQL, lows[0], highs[len(highs)-1], c.id, deliveries, lows, highs); err != nil {
 				return err
 			}
 		}
 	}
 	for _, group := range splitAtGaps(nodes, maxLateLookupGap) {
-		if err := l.lateChanges(ctx, c, group, deliveries, visit); err != nil {
+		if err := l.eachLateStateChange(ctx, c, group, deliveries, visit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (l *liveEffectLog) lateChanges(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
+func (l *liveEffectLog) eachLateStateChange(ctx context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*Event)) error {
 	first, last := nodes[0].id, nodes[len(nodes)-1].id
-	for _, p := range l.parts {
-		if p.high <= eventstore.Position(first)+nearPositions || p.lateChannels != nil && !slices.Contains(p.lateChannels, c.id) {
+	for _, p := range l.partitionRanges {
+		if p.high <= eventstore.Position(first)+lateEventDistance || p.channelsWithLateEvents != nil && !slices.Contains(p.channelsWithLateEvents, c.id) {
 			continue
 		}
 		open := slices.ContainsFunc(nodes, func(n *effectNode) bool {
-			return n.end >= p.low && n.end > eventstore.Position(n.id)+nearPositions
+			return n.historyEnd >= p.low && n.historyEnd > eventstore.Position(n.id)+lateEventDistance
 		})
-		if open || p.republishes {
-			if err := l.eachChange(ctx, visit, lateChangesSQL, p.low, p.high, c.id, deliveries, first, last, open); err != nil {
+		if open || p.mayHaveRepublishes {
+			if err := l.eachChange(ctx, visit, lateStateChangesSQL, p.low, p.high, c.id, deliveries, first, last, open); err != nil {
 				return err
 			}
 		}

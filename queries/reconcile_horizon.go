@@ -24,15 +24,15 @@ type horizon struct {
 
 // The reasons why a reconciliation may stop short of the end of the log.
 const (
-	behindTransaction = "transaction"
-	behindProjection  = "projection"
+	lagReasonTransaction = "transaction"
+	lagReasonProjection  = "projection"
 )
 
-// unindexedEvents is the maximum number of events that a reconciliation scans itself when the "causes" projection lags.
+// maxUnindexedEvents is the maximum number of events that a reconciliation scans itself when the "causes" projection lags.
 // Tests lower it.
-var unindexedEvents = 100_000
+var maxUnindexedEvents = 100_000
 
-const causesIndexSQL = `-- queries.causesIndex
+const causesCheckpointSQL = `-- queries.causesIndex
 select coalesce(max(p.generation), 0),
        greatest(max(p.position), (select b.first_position - 1 from leat.log_begin b), 0)
 from leat.projections p
@@ -44,12 +44,12 @@ select coalesce((select e.at from leat_core.events_before($1, 1) e), $2)`
 // liveHorizon chooses a reconciliation's cutoff. It waits briefly for open transactions, and then takes the position up
 // to which the log is final.
 func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
-	_, drawn, now, err := q.now(ctx)
+	_, drawn, now, err := q.logHeadAndTime(ctx)
 	if err != nil {
 		return h, err
 	}
-	if _, err = q.log.Settle(ctx, drawn, time.Time{}, min(q.timeout, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
-		h.Behind = behindTransaction
+	if _, err = q.log.Settle(ctx, drawn, time.Time{}, min(q.openTxTimeout, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+		h.Behind = lagReasonTransaction
 	} else if err != nil {
 		return h, err
 	}
@@ -57,11 +57,11 @@ func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
 	if err != nil {
 		return h, err
 	}
-	if _, h.Seen, _, err = q.now(ctx); err != nil {
+	if _, h.Seen, _, err = q.logHeadAndTime(ctx); err != nil {
 		return h, err
 	}
 	h.Judged = min(settled, drawn)
-	if err := q.limitToIndex(ctx, &h); err != nil {
+	if err := q.clampToCausesIndex(ctx, &h); err != nil {
 		return h, err
 	}
 	if h.Judged < drawn {
@@ -71,40 +71,40 @@ func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
 	return h, err
 }
 
-// limitToIndex moves a reconciliation's cutoff back if the "causes" projection lags too far behind it.
-func (q *Queries) limitToIndex(ctx context.Context, h *horizon) error {
+// clampToCausesIndex moves a reconciliation's cutoff back if the "causes" projection lags too far behind it.
+func (q *Queries) clampToCausesIndex(ctx context.Context, h *horizon) error {
 	var indexed eventstore.Position
-	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(nil, &indexed); err != nil {
+	if err := q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(nil, &indexed); err != nil {
 		return err
 	}
-	seen, err := q.endOfEvents(ctx, positionRange{indexed + 1, h.Seen}, unindexedEvents)
+	seen, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, h.Seen}, maxUnindexedEvents)
 	if err != nil || seen == h.Seen {
 		return err
 	}
-	half, err := q.endOfEvents(ctx, positionRange{indexed + 1, seen}, unindexedEvents/2)
+	half, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, seen}, maxUnindexedEvents/2)
 	if h.Seen = seen; half < h.Judged {
-		h.Judged, h.Behind = half, behindProjection
+		h.Judged, h.Behind = half, lagReasonProjection
 	}
 	return err
 }
 
-const firstEventsSQL = `-- queries.firstEvents
+const endOfFirstNEventsSQL = `-- queries.firstEvents
 select count(*), coalesce(max(e.position), 0)
 from (select e.position from leat.events e where e.position between $1 and $2 order by e.position limit $3) e`
 
-// endOfEvents returns the upper bound that limits a range of log positions to its first n events. If the range has at
+// endOfFirstNEvents returns the upper bound that limits a range of log positions to its first n events. If the range has at
 // most n events, that is its own end.
-func (q *Queries) endOfEvents(ctx context.Context, r positionRange, n int) (eventstore.Position, error) {
+func (q *Queries) endOfFirstNEvents(ctx context.Context, r positionRange, n int) (eventstore.Position, error) {
 	if r.high-r.low < eventstore.Position(n) {
 		return r.high, nil
 	}
-	parts, err := q.logParts(ctx, r)
+	parts, err := q.partitionRanges(ctx, r)
 	for i := 0; err == nil && i < len(parts); i++ {
 		var (
 			found int
 			last  eventstore.Position
 		)
-		err = q.pool.QueryRow(ctx, firstEventsSQL, pgx.QueryExecModeCacheDescribe, parts[i].low, parts[i].high, n+1).Scan(&found, &last)
+		err = q.pool.QueryRow(ctx, endOfFirstNEventsSQL, pgx.QueryExecModeCacheDescribe, parts[i].low, parts[i].high, n+1).Scan(&found, &last)
 		if n -= found; n < 0 {
 			return last - 1, err
 		}

@@ -12,51 +12,51 @@ import (
 	"leat/eventstore"
 )
 
-// logPart is a position range within one closed (no longer written) log partition, or within the active ones. A query
+// partitionRange is a position range within one closed (no longer written) log partition, or within the active ones. A query
 // planned for that range opens no other partitions.
-type logPart struct {
+type partitionRange struct {
 	positionRange
-	lateChannels []eventstore.ChannelID // the channels that have entries in events_late; nil: any
-	republishes  bool                   // this range of the log may contain republish events
+	channelsWithLateEvents []eventstore.ChannelID // the channels that have entries in events_late; nil: any
+	mayHaveRepublishes     bool                   // this range of the log may contain republish events
 }
 
-const logPartsSQL = `-- queries.logParts
+const partitionRangesSQL = `-- queries.logParts
 select lower(p.range), upper(p.range) - 1, c.late, coalesce('message.routed' = any (c.rare), true)
 from unnest(leat_core.parts($1::bigint - 1, $2)) p (range)
 left join lateral (select * from leat.closed_partitions c where c.high = upper(p.range) and c.low <= lower(p.range) offset 0) c on true
 order by 1`
 
-func (q *Queries) logParts(ctx context.Context, r positionRange) ([]logPart, error) {
-	return collect(ctx, q.pool, func(row pgx.CollectableRow) (p logPart, err error) {
-		err = row.Scan(&p.low, &p.high, &p.lateChannels, &p.republishes)
+func (q *Queries) partitionRanges(ctx context.Context, r positionRange) ([]partitionRange, error) {
+	return collect(ctx, q.pool, func(row pgx.CollectableRow) (p partitionRange, err error) {
+		err = row.Scan(&p.low, &p.high, &p.channelsWithLateEvents, &p.mayHaveRepublishes)
 		return p, err
-	}, logPartsSQL, r.low, r.high)
+	}, partitionRangesSQL, r.low, r.high)
 }
 
 // liveEffectLog reads the events for a reconciliation from PostgreSQL. It implements effectLog.
 type liveEffectLog struct {
 	q *Queries
 	positionRange
-	horizon    eventstore.Position
-	parts      []logPart
-	generation int
-	indexed    eventstore.Position                             // log position up to which leat.message_causes is complete
-	recent     map[eventstore.MessageID][]eventstore.MessageID // message ID to the messages it caused that are not yet in leat.message_causes
-	channels   map[eventstore.ChannelID]*channelLife
+	cutoff           eventstore.Position
+	partitionRanges  []partitionRange
+	causesGeneration int
+	causesIndexedTo  eventstore.Position                             // log position up to which leat.message_causes is complete
+	unindexedEffects map[eventstore.MessageID][]eventstore.MessageID // message ID to the messages it caused that are not yet in leat.message_causes
+	channels         map[eventstore.ChannelID]*channelIncarnation
 }
 
 func newLiveEffectLog(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (l *liveEffectLog, err error) {
-	l = &liveEffectLog{q: q, positionRange: r, horizon: judged, channels: map[eventstore.ChannelID]*channelLife{}}
+	l = &liveEffectLog{q: q, positionRange: r, cutoff: judged, channels: map[eventstore.ChannelID]*channelIncarnation{}}
 	if err := errors.Join(q.checkRetained(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
 		return nil, err
 	}
-	if l.parts, err = q.logParts(ctx, r); err != nil {
+	if l.partitionRanges, err = q.partitionRanges(ctx, r); err != nil {
 		return nil, err
 	}
-	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(&l.generation, &l.indexed); err != nil {
+	if err := q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(&l.causesGeneration, &l.causesIndexedTo); err != nil {
 		return nil, err
 	}
-	return l, l.readRecent(ctx, positionRange{max(l.indexed+1, r.low), r.high})
+	return l, l.readUnindexedEffects(ctx, positionRange{max(l.causesIndexedTo+1, r.low), r.high})
 }
 
 const unindexedCausesSQL = `-- queries.unindexedCauses
@@ -64,27 +64,27 @@ select e.position, leat_core.cause_ids(e.data -> 'causedBy')
 from leat.events e
 where e.position between $1 and $2 and e.kind = 'message.published' and e.data ? 'causedBy'`
 
-func (l *liveEffectLog) readRecent(ctx context.Context, r positionRange) error {
+func (l *liveEffectLog) readUnindexedEffects(ctx context.Context, r positionRange) error {
 	// Fail rather than scan too many events that the "causes" projection has not indexed. On a replica, or after a
 	// rebuild, it may lag further behind than when the first page was read.
-	if end, err := l.q.endOfEvents(ctx, r, 2*unindexedEvents); err != nil || end < r.high {
+	if end, err := l.q.endOfFirstNEvents(ctx, r, 2*maxUnindexedEvents); err != nil || end < r.high {
 		if err == nil {
-			err = indexChanged()
+			err = causesIndexChangedError()
 		}
 		return err
 	}
-	l.recent = map[eventstore.MessageID][]eventstore.MessageID{}
+	l.unindexedEffects = map[eventstore.MessageID][]eventstore.MessageID{}
 	var (
 		effect int64
 		causes idList
 	)
-	for _, p := range l.parts {
+	for _, p := range l.partitionRanges {
 		if p.high < r.low || r.empty() {
 			continue
 		}
 		err := l.forEachRow(ctx, []any{&effect, &causes}, func() {
 			for _, id := range causes {
-				l.recent[id] = append(l.recent[id], eventstore.MessageID(effect))
+				l.unindexedEffects[id] = append(l.unindexedEffects[id], eventstore.MessageID(effect))
 			}
 		}, unindexedCausesSQL, max(p.low, r.low), p.high)
 		if err != nil {
@@ -94,7 +94,7 @@ func (l *liveEffectLog) readRecent(ctx context.Context, r positionRange) error {
 	return nil
 }
 
-func indexChanged() error {
+func causesIndexChangedError() error {
 	e := eventstore.NewError(eventstore.Busy, "The projection causes has been rebuilt, or is too far behind; try again soon.")
 	e.RetryAfter = time.Second
 	return e
@@ -102,11 +102,11 @@ func indexChanged() error {
 
 func (l *liveEffectLog) checkUnchanged(ctx context.Context) error {
 	var generation int
-	if err := l.q.pool.QueryRow(ctx, causesIndexSQL).Scan(&generation, nil); err != nil {
+	if err := l.q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(&generation, nil); err != nil {
 		return err
 	}
-	if generation != l.generation && l.generation != 0 {
-		return indexChanged()
+	if generation != l.causesGeneration && l.causesGeneration != 0 {
+		return causesIndexChangedError()
 	}
 	return l.q.checkRetained(ctx, l.low)
 }
@@ -157,12 +157,12 @@ const nextEventSQL = `-- queries.nextEvent
 select coalesce((select e.position from leat_core.next_event($1::bigint) e), $2)`
 
 func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r positionRange, content bool, visit func(*Event)) (eventstore.Position, error) {
-	if r.high-r.low >= reconcileWindow { // jump to the next event: starting a new log partition skips millions of positions
+	if r.high-r.low >= reconcileWindowSize { // jump to the next event: starting a new log partition skips millions of positions
 		if err := l.q.pool.QueryRow(ctx, nextEventSQL, r.low, r.high).Scan(&r.low); err != nil {
 			return 0, err
 		}
 	}
-	if r.high = min(r.high, r.low+reconcileWindow-1); r.empty() {
+	if r.high = min(r.high, r.low+reconcileWindowSize-1); r.empty() {
 		return r.high, nil
 	}
 	var all []int32
@@ -183,9 +183,9 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r posit
 }
 
 func (l *liveEffectLog) arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) (err error) {
-	parts := l.parts
+	parts := l.partitionRanges
 	if positions[0] < l.low { // origins of copies may precede the range
-		if parts, err = l.q.logParts(ctx, positionRange{positions[0], positions[len(positions)-1]}); err != nil {
+		if parts, err = l.q.partitionRanges(ctx, positionRange{positions[0], positions[len(positions)-1]}); err != nil {
 			return err
 		}
 	}
@@ -226,7 +226,7 @@ func (l *liveEffectLog) eachArrival(ctx context.Context, visit func(*Event), sql
 	}, sql, args...)
 }
 
-const claimsSQL = `-- queries.claims
+const causalPairsSQL = `-- queries.claims
 select array_agg(m.cause), array_agg(m.effect)
 from (
     select m.cause, m.effect
@@ -235,7 +235,7 @@ from (
     limit $4
 ) m`
 
-const claimsBetweenSQL = `-- queries.claimsBetween
+const causalPairsInRangeSQL = `-- queries.claimsBetween
 select array_agg(m.cause), array_agg(m.effect)
 from (
     select m.cause, m.effect
@@ -245,64 +245,64 @@ from (
     limit $4
 ) m`
 
-// entriesPerLookup is the number of index entries whose scan costs as much as one index lookup.
-const entriesPerLookup = 8
+// lookupCostInEntries is the number of index entries whose scan costs as much as one index lookup.
+const lookupCostInEntries = 8
 
-// indexedClaims finds the messages caused by the given ones in leat.message_causes, and returns them as cause-effect
+// indexedCausalPairs finds the messages caused by the given ones in leat.message_causes, and returns them as cause-effect
 // pairs. If the IDs are close together, it first tries a range scan, which beats individual lookups unless most rows in
 // the range belong to other messages.
-func (l *liveEffectLog) indexedClaims(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []claim, err error) {
+func (l *liveEffectLog) indexedCausalPairs(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []causalPair, err error) {
 	var causes, effects idList
 	read := func(sql string, args ...any) error {
 		_, err := queryWithGenericPlan(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
 			return none, row.Scan(&causes, &effects)
-		}, sql, append([]any{l.generation, l.low, min(l.indexed, l.high)}, args...)...)
+		}, sql, append([]any{l.causesGeneration, l.low, min(l.causesIndexedTo, l.high)}, args...)...)
 		return err
 	}
-	first, last, most := ids[0], ids[len(ids)-1], min(entriesPerLookup*len(ids), 2*maxWalkSize)
+	first, last, most := ids[0], ids[len(ids)-1], min(lookupCostInEntries*len(ids), 2*maxWalkSize)
 	dense := int(last-first) < 4*most
 	if dense {
-		err = read(claimsBetweenSQL, most, first, last)
+		err = read(causalPairsInRangeSQL, most, first, last)
 	}
 	if err == nil && (!dense || len(causes) == most) {
-		err = read(claimsSQL, limit, int64s(ids))
+		err = read(causalPairsSQL, limit, int64s(ids))
 	}
-	claims = make([]claim, 0, min(len(causes), limit))
+	claims = make([]causalPair, 0, min(len(causes), limit))
 	for i := 0; err == nil && i < len(causes) && len(claims) < limit; i++ {
 		if _, wanted := slices.BinarySearch(ids, causes[i]); wanted {
-			claims = append(claims, claim{causes[i], effects[i]})
+			claims = append(claims, causalPair{causes[i], effects[i]})
 		}
 	}
 	return claims, err
 }
 
-func (l *liveEffectLog) causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error) {
-	claims, err := l.indexedClaims(ctx, ids, limit)
+func (l *liveEffectLog) causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]causalPair, error) {
+	claims, err := l.indexedCausalPairs(ctx, ids, limit)
 	for _, id := range ids {
-		recent := l.recent[id]
+		recent := l.unindexedEffects[id]
 		for _, effect := range recent[:min(len(recent), limit-len(claims))] {
-			claims = append(claims, claim{id, effect})
+			claims = append(claims, causalPair{id, effect})
 		}
 	}
 	return claims, err
 }
 
-// channelLifeSQL reads a channel's name and kind, and whether it was already deleted at position $2. It finds the
+// channelIncarnationSQL reads a channel's name and kind, and whether it was already deleted at position $2. It finds the
 // channel.deleted event through the index events_rare.
-const channelLifeSQL = `-- queries.channelLife
+const channelIncarnationSQL = `-- queries.channelLife
 select c.name,
        c.kind = 'exchange',
        case when c.deleted_at is null then false else not exists (select from leat_core.rare_log('{channel.deleted}', $2, null, array[c.id])) end
 from leat.channels c
 where c.id = $1`
 
-func (l *liveEffectLog) channelOf(ctx context.Context, m *arrival) (*channelLife, error) {
+func (l *liveEffectLog) channelOf(ctx context.Context, m *arrival) (*channelIncarnation, error) {
 	c := l.channels[m.channelID]
 	if c != nil {
 		return c, nil
 	}
-	c = &channelLife{id: m.channelID}
+	c = &channelIncarnation{id: m.channelID}
 	l.channels[c.id] = c
-	err := l.q.pool.QueryRow(ctx, channelLifeSQL, c.id, l.horizon).Scan(&c.name, &c.exchange, &c.deleted)
+	err := l.q.pool.QueryRow(ctx, channelIncarnationSQL, c.id, l.cutoff).Scan(&c.name, &c.exchange, &c.deleted)
 	return c, err
 }

@@ -12,21 +12,21 @@ import (
 // tell whether the message is ready, delayed or in flight.
 const waiting State = "waiting"
 
-// listedEffects is the maximum number of resulting target-channel messages recorded for each message.
-const listedEffects = 10
+// maxListedEffects is the maximum number of resulting target-channel messages recorded for each message.
+const maxListedEffects = 10
 
-// nearPositions is the distance in log positions from a message's ID beyond which its events are looked up in the index
+// lateEventDistance is the distance in log positions from a message's ID beyond which its events are looked up in the index
 // events_late. It must equal the string constant "near", which the SQL queries use.
-const nearPositions = 16384
+const lateEventDistance = 16384
 
 // effectNode is a message in a reconciliation's graph: one in the source channel, or a descendant on the way to the
 // target channel. Once effectWalk.propagateResults has run, the last five fields include the results of its descendants.
 type effectNode struct {
 	id, origin        eventstore.MessageID
-	channel           *channelLife
+	channel           *channelIncarnation
 	state             State
 	statePosition     eventstore.Position // the event that has set the state
-	end               eventstore.Position // after this position, the message can have no events except republishes
+	historyEnd        eventstore.Position // after this position, the message can have no events except republishes
 	evicted           bool                // a full queue has evicted it
 	deadLettered      bool                // it left its queue as a dead letter, without a user's action
 	recoveredByUser   bool                // a user has redriven or corrected it
@@ -36,11 +36,11 @@ type effectNode struct {
 	recalled          bool                // a recall has copied it
 	superseded        bool                // a recall has run it again, so its own outcome and effects do not count
 
-	truncated       bool           // not all descendants were followed
-	effects         []targetEffect // the first messages that it caused in the target channel, by ID
-	open            exemption      // strongest reason why descendants still in progress have not reached the target
-	stopped         exemption      // strongest reason why descendants that have stopped never reached the target
-	effectWithdrawn bool           // it caused a message in the target channel that was withdrawn before any delivery
+	truncated           bool           // not all descendants were followed
+	targetEffects       []targetEffect // the first messages that it caused in the target channel, by ID
+	inProgressExemption exemption      // strongest reason why descendants still in progress have not reached the target
+	stoppedExemption    exemption      // strongest reason why descendants that have stopped never reached the target
+	effectWithdrawn     bool           // it caused a message in the target channel that was withdrawn before any delivery
 }
 
 // targetEffect identifies a message in the target channel that a source message caused, directly or indirectly.
@@ -50,8 +50,8 @@ type targetEffect struct {
 	withdrawn bool  // it was withdrawn after a delivery
 }
 
-func effectNodeOf(m *arrival, c *channelLife) effectNode {
-	n := effectNode{id: m.id, origin: m.origin, channel: c, state: waiting, end: infinitePosition}
+func effectNodeOf(m *arrival, c *channelIncarnation) effectNode {
+	n := effectNode{id: m.id, origin: m.origin, channel: c, state: waiting, historyEnd: infinitePosition}
 	switch {
 	case c.exchange:
 		n.state = Unroutable
@@ -61,26 +61,26 @@ func effectNodeOf(m *arrival, c *channelLife) effectNode {
 	return n
 }
 
-// change summarizes an event that affects existing messages of a channel, such as an ack, a purge or the creation of
+// stateChange summarizes an event that affects existing messages of a channel, such as an ack, a purge or the creation of
 // copies.
-type change struct {
+type stateChange struct {
 	position      eventstore.Position
 	kind          eventstore.Kind
 	reason        string                // why the event's messages were purged or copied
 	copyPositions []eventstore.Position // positions of the events that created the messages' copies or correction
 }
 
-// changeStates maps event kinds to the resulting message state. message.routed does not change the state of a message
+// stateByEventKind maps event kinds to the resulting message state. message.routed does not change the state of a message
 // in a queue.
 // kinds: leaves + message.dead_lettered + message.recovered + message.routed
-var changeStates = map[eventstore.Kind]State{
+var stateByEventKind = map[eventstore.Kind]State{
 	eventstore.MessageAcked: Acked, eventstore.MessageDiscarded: Discarded, eventstore.MessagePurged: Purged,
 	eventstore.MessageExpired: Expired, eventstore.MessageDeadLettered: Dead, eventstore.MessageRecovered: waiting,
 	eventstore.MessageRedriven: Redriven, eventstore.MessageRouted: Routed,
 }
 
-func changeOf(e *Event) change {
-	c := change{position: e.Position, kind: e.Kind}
+func stateChangeOf(e *Event) stateChange {
+	c := stateChange{position: e.Position, kind: e.Kind}
 	switch e.Kind {
 	case eventstore.MessageRouted:
 		d := arrivalDataOf(e)
@@ -101,7 +101,7 @@ func changeOf(e *Event) change {
 }
 
 // apply updates the message's state from an event. The result does not depend on the order of the calls.
-func (n *effectNode) apply(c *change, judged eventstore.Position) {
+func (n *effectNode) apply(c *stateChange, judged eventstore.Position) {
 	n.activeAfterCutoff = n.activeAfterCutoff || slices.ContainsFunc(c.copyPositions, func(p eventstore.Position) bool { return p > judged })
 	if c.position > judged {
 		return
@@ -110,13 +110,13 @@ func (n *effectNode) apply(c *change, judged eventstore.Position) {
 	if c.position <= n.statePosition || c.kind == eventstore.MessageRouted && (!n.channel.exchange || c.reason == CauseRepublish) {
 		return
 	}
-	n.state, n.statePosition, n.end = changeStates[c.kind], c.position, infinitePosition
+	n.state, n.statePosition, n.historyEnd = stateByEventKind[c.kind], c.position, infinitePosition
 	n.withdrawn = n.state == Expired || n.state == Purged && (c.reason == "" || c.reason == "cancelled")
 	switch n.state {
 	case Acked, Discarded, Purged, Redriven:
-		n.end, n.evicted, n.deadLettered = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
+		n.historyEnd, n.evicted, n.deadLettered = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
 	case Expired:
-		n.end = c.position + nearPositions // the transaction that expired the message may also dead-letter it
+		n.historyEnd = c.position + lateEventDistance // the transaction that expired the message may also dead-letter it
 	default:
 	}
 }
@@ -132,19 +132,19 @@ type exemptionRank int8
 
 const (
 	noExemption exemptionRank = iota
-	undecided
-	cancelled
-	expired
-	dead
-	inProgress
+	exemptUndecided
+	exemptCancelled
+	exemptExpired
+	exemptDead
+	exemptInProgress
 
 	// These are not outcomes of a descendant, so they are never compared.
-	recalled
-	withdrawn
+	exemptRecalled
+	exemptWithdrawn
 )
 
 var exemptionNames = [...]string{
-	undecided: "undecided", cancelled: "cancelled", expired: "expired", dead: "dead", inProgress: "underWay", recalled: "recalled", withdrawn: "withdrawn",
+	exemptUndecided: "undecided", exemptCancelled: "cancelled", exemptExpired: "expired", exemptDead: "dead", exemptInProgress: "underWay", exemptRecalled: "recalled", exemptWithdrawn: "withdrawn",
 }
 
 func strongerExemption(a, b exemption) exemption {
@@ -154,51 +154,51 @@ func strongerExemption(a, b exemption) exemption {
 	return b
 }
 
-// ownRank returns the reason that the message's own state gives for having caused nothing in the target channel:
+// ownExemptionRank returns the reason that the message's own state gives for having caused nothing in the target channel:
 // cancelled, dead, expired or still in progress. Being acked, discarded or evicted is not a valid reason.
-func (n *effectNode) ownRank() exemptionRank {
+func (n *effectNode) ownExemptionRank() exemptionRank {
 	switch {
 	case n.superseded:
 		return noExemption
 	case n.state == Deleted, n.state == Purged && !n.evicted && !n.deadLettered:
-		return cancelled
+		return exemptCancelled
 	case n.state == Dead, n.deadLettered, n.state == Redriven && !n.recoveredByUser:
-		return dead
+		return exemptDead
 	case n.state == Expired:
-		return expired
+		return exemptExpired
 	case n.state == waiting, n.state == Streamed:
-		return inProgress
+		return exemptInProgress
 	default:
 		return noExemption
 	}
 }
 
-// finish runs once all of a message's events are applied. It records whether the message's own state explains why it
+// recordOwnExemption runs once all of a message's events are applied. It records whether the message's own state explains why it
 // has caused nothing in the target channel. If the caller may not see its channel, the reason is reported as undecided.
-func (n *effectNode) finish(hidden bool) {
+func (n *effectNode) recordOwnExemption(hidden bool) {
 	if n.channel.deleted && (n.state == waiting || n.state == Dead || n.state == Streamed) {
 		n.state = Deleted
 	}
 	here := func(rank exemptionRank) exemption {
 		if hidden {
-			return exemption{rank: undecided}
+			return exemption{rank: exemptUndecided}
 		}
 		return exemption{rank, n.channel.name}
 	}
-	switch rank := n.ownRank(); {
+	switch rank := n.ownExemptionRank(); {
 	case n.activeAfterCutoff: // it has a descendant after the cutoff, so it counts as in progress even if overdue
-		n.stopped = here(inProgress)
-	case rank == inProgress:
-		n.open = here(rank)
+		n.stoppedExemption = here(exemptInProgress)
+	case rank == exemptInProgress:
+		n.inProgressExemption = here(rank)
 	case rank != noExemption:
-		n.stopped = here(rank)
+		n.stoppedExemption = here(rank)
 	}
 }
 
-func (n *effectNode) inherit(child *effectNode) {
-	n.truncated, n.open, n.stopped = n.truncated || child.truncated, strongerExemption(n.open, child.open), strongerExemption(n.stopped, child.stopped)
+func (n *effectNode) mergeChildResults(child *effectNode) {
+	n.truncated, n.inProgressExemption, n.stoppedExemption = n.truncated || child.truncated, strongerExemption(n.inProgressExemption, child.inProgressExemption), strongerExemption(n.stoppedExemption, child.stoppedExemption)
 	n.effectWithdrawn = n.effectWithdrawn || child.effectWithdrawn
-	for _, e := range child.effects {
+	for _, e := range child.targetEffects {
 		n.addEffect(e)
 	}
 }
@@ -206,21 +206,21 @@ func (n *effectNode) inherit(child *effectNode) {
 // addEffect records a message that this one caused in the target channel. It is counted once, however many paths lead
 // to it.
 func (n *effectNode) addEffect(e targetEffect) {
-	i, known := slices.BinarySearchFunc(n.effects, e, func(a, b targetEffect) int { return cmp.Compare(a.id, b.id) })
-	if !known && i < listedEffects {
-		n.effects = slices.Insert(n.effects[:min(len(n.effects), listedEffects-1)], i, e)
+	i, known := slices.BinarySearchFunc(n.targetEffects, e, func(a, b targetEffect) int { return cmp.Compare(a.id, b.id) })
+	if !known && i < maxListedEffects {
+		n.targetEffects = slices.Insert(n.targetEffects[:min(len(n.targetEffects), maxListedEffects-1)], i, e)
 	}
 }
 
 // exemption returns the reason, if any, why a source message need not have caused a message in the target channel. Still
 // being in progress is a valid reason only until the message is overdue.
 func (n *effectNode) exemption(overdue bool) exemption {
-	switch rank := n.ownRank(); {
-	case rank != noExemption && rank != inProgress && n.state != Redriven && !n.activeAfterCutoff:
+	switch rank := n.ownExemptionRank(); {
+	case rank != noExemption && rank != exemptInProgress && n.state != Redriven && !n.activeAfterCutoff:
 		return exemption{rank, n.channel.name} // the message's own outcome is more informative than a copy that is still waiting
 	case overdue:
-		return n.stopped
+		return n.stoppedExemption
 	default:
-		return strongerExemption(n.open, n.stopped)
+		return strongerExemption(n.inProgressExemption, n.stoppedExemption)
 	}
 }

@@ -21,13 +21,13 @@ type effectLog interface {
 	// arrivalsAt visits the publish and copy events at the given sorted positions.
 	arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error
 	// causes returns up to limit cause-effect pairs whose cause is one of the sorted ids.
-	causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error)
+	causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]causalPair, error)
 	// changes visits the events that remove, dead-letter, recover or copy the given messages of a channel, which must
 	// be sorted by ID. Events may come in any order, and twice. Those after a message's final event may be omitted,
 	// except republishes. With deliveries, it also visits those.
-	changes(ctx context.Context, c *channelLife, nodes []*effectNode, deliveries bool, visit func(*Event)) error
+	changes(ctx context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*Event)) error
 	// channelOf returns a message's channel. All messages of one channel get the same pointer.
-	channelOf(ctx context.Context, m *arrival) (*channelLife, error)
+	channelOf(ctx context.Context, m *arrival) (*channelIncarnation, error)
 	// checkUnchanged returns an error if events or cause-effect pairs may have been removed while they were read.
 	checkUnchanged(ctx context.Context) error
 }
@@ -38,11 +38,11 @@ type effectTier struct {
 	positionRange
 }
 
-// claim says that a published message names another as its cause.
-type claim struct{ cause, effect eventstore.MessageID }
+// causalPair says that a published message names another as its cause.
+type causalPair struct{ cause, effect eventstore.MessageID }
 
-// channelLife is a channel from its declaration to its deletion.
-type channelLife struct {
+// channelIncarnation is a channel from its declaration to its deletion.
+type channelIncarnation struct {
 	id                eventstore.ChannelID // 0 if the channel exists only in an archive
 	name              string
 	exchange, deleted bool
@@ -50,15 +50,15 @@ type channelLife struct {
 
 // arrival is a message as it came to its channel.
 type arrival struct {
-	id, parent  eventstore.MessageID // parent is the message that it copies or corrects, or 0
-	origin      eventstore.MessageID
-	recall      eventstore.Position // the recall that made this copy, or 0
-	position    eventstore.Position
-	at          int64  // Unix microseconds
-	channelName string // archives identify channels by name
-	channelID   eventstore.ChannelID
-	inStream    bool
-	unknown     bool // the filter cannot be evaluated: the original's headers are no longer in the log
+	id, parent        eventstore.MessageID // parent is the message that it copies or corrects, or 0
+	origin            eventstore.MessageID
+	recallPosition    eventstore.Position // the recall that made this copy, or 0
+	position          eventstore.Position
+	at                int64  // Unix microseconds
+	channelName       string // archives identify channels by name
+	channelID         eventstore.ChannelID
+	inStream          bool
+	filterUndecidable bool // the filter cannot be evaluated: the original's headers are no longer in the log
 }
 
 // eachArrival visits the messages that an event brings into its channel, with their routing keys.
@@ -70,8 +70,8 @@ func eachArrival(e *Event, visit func(m arrival, key string)) {
 		return
 	}
 	d := arrivalDataOf(e)
-	for _, b := range arrivalsOf(e, &d) {
-		m.id, m.parent, m.origin, m.recall = b.ID, b.Parent, b.Origin, d.Recall
+	for _, b := range creationsOf(e, &d) {
+		m.id, m.parent, m.origin, m.recallPosition = b.ID, b.Parent, b.Origin, d.Recall
 		visit(m, b.RoutingKey)
 	}
 }
@@ -86,7 +86,7 @@ func appendDoubling[T any](list []T, item T) []T {
 
 // effectTiers splits a range of positions between the archive and the live log, and returns a reader for each part. A
 // channel counts as deleted only if it was deleted by the cutoff position, judged.
-func effectTiers(ctx context.Context, s source, r positionRange, judged eventstore.Position) (tiers []effectTier, err error) {
+func effectTiers(ctx context.Context, s eventSource, r positionRange, judged eventstore.Position) (tiers []effectTier, err error) {
 	live, _ := s.(liveLog)
 	switch s := s.(type) {
 	case *archivedLog:
@@ -131,30 +131,30 @@ func (r *reconciler) eachArrivalAt(ctx context.Context, positions []eventstore.P
 	return nil
 }
 
-// readSources returns the source channel's next matching messages in order, and the last log position searched.
+// readSourceMessages returns the source channel's next matching messages in order, and the last log position searched.
 //
 // The messages that they caused in the target channel usually follow closely in the log, so the same scan caches the
 // target's messages to avoid individual lookups. It skips this if a filter would make most of them irrelevant.
-func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last eventstore.Position, err error) {
+func (r *reconciler) readSourceMessages(ctx context.Context) (messages []arrival, last eventstore.Position, err error) {
 	c := &r.cursor
 	last = c.Next - 1
-	for n := 0; n < reconcileWindows && last < c.To && len(messages) < reconcileMessages; n++ {
+	for n := 0; n < maxWindowsPerPage && last < c.To && len(messages) < maxReconciledPerPage; n++ {
 		channels := []string{r.Source}
-		if r.selects == nil && len(r.targetArrivals) < 2*reconcileMessages {
+		if r.messageFilter == nil && len(r.targetArrivals) < 2*maxReconciledPerPage {
 			channels = append(channels, r.Target)
 		}
-		copies := map[eventstore.Position][]filteredCopy{} // keyed by the position of their origin
+		copies := map[eventstore.Position][]copyAwaitingFilter{} // keyed by the position of their origin
 		t := r.tierAt(last + 1)
-		last, err = t.arrivals(ctx, channels, positionRange{last + 1, min(t.high, c.To)}, r.selects != nil, func(e *Event) {
+		last, err = t.arrivals(ctx, channels, positionRange{last + 1, min(t.high, c.To)}, r.messageFilter != nil, func(e *Event) {
 			switch {
 			case e.Channel == r.Target:
-				r.targetArrivals = appendEffect(r.targetArrivals, e)
+				r.targetArrivals = appendUnlessCorrection(r.targetArrivals, e)
 			case r.inPeriod(e.At):
-				messages = r.selectFrom(e, messages, copies)
+				messages = r.appendMatching(e, messages, copies)
 			}
 		})
 		if err == nil {
-			messages, err = r.selectCopies(ctx, messages, copies)
+			messages, err = r.appendMatchingCopies(ctx, messages, copies)
 		}
 		if err != nil {
 			return nil, 0, err
@@ -169,9 +169,9 @@ func (r *reconciler) inPeriod(at time.Time) bool {
 	return (r.Since.IsZero() || !at.Before(r.Since)) && (r.Until.IsZero() || at.Before(r.Until))
 }
 
-// appendEffect appends the message of a publish event, unless it is a correction (an edited replacement for a dead
+// appendUnlessCorrection appends the message of a publish event, unless it is a correction (an edited replacement for a dead
 // letter). A correction repeats its dead letter's causes, but must be reached only through that dead letter.
-func appendEffect(list []arrival, e *Event) []arrival {
+func appendUnlessCorrection(list []arrival, e *Event) []arrival {
 	if e.Kind == eventstore.MessagePublished {
 		eachArrival(e, func(m arrival, _ string) {
 			if m.parent == 0 {
@@ -182,9 +182,9 @@ func appendEffect(list []arrival, e *Event) []arrival {
 	return list
 }
 
-// selectFrom appends an event's messages that match the filter. Filtering a routed copy needs its original's headers,
-// so if there is a filter, copies are collected in the map for selectCopies to evaluate later.
-func (r *reconciler) selectFrom(e *Event, messages []arrival, copies map[eventstore.Position][]filteredCopy) []arrival {
+// appendMatching appends an event's messages that match the filter. Filtering a routed copy needs its original's headers,
+// so if there is a filter, copies are collected in the map for appendMatchingCopies to evaluate later.
+func (r *reconciler) appendMatching(e *Event, messages []arrival, copies map[eventstore.Position][]copyAwaitingFilter) []arrival {
 	var own []byte // the headers that the copies of this event add
 	if e.Kind == eventstore.MessageCopied {
 		own = slices.Clone(e.Headers)
@@ -192,31 +192,31 @@ func (r *reconciler) selectFrom(e *Event, messages []arrival, copies map[eventst
 	eachArrival(e, func(m arrival, key string) {
 		switch origin := eventstore.Position(m.origin); {
 		case e.Position == r.cursor.Next && m.id <= r.cursor.After:
-		case r.selects != nil && e.Kind == eventstore.MessageCopied:
-			copies[origin] = append(copies[origin], filteredCopy{m, key, own})
-		case r.selects == nil || r.selects(key, e.Headers):
+		case r.messageFilter != nil && e.Kind == eventstore.MessageCopied:
+			copies[origin] = append(copies[origin], copyAwaitingFilter{m, key, own})
+		case r.messageFilter == nil || r.messageFilter(key, e.Headers):
 			messages = appendDoubling(messages, m)
 		}
 	})
 	return messages
 }
 
-// filteredCopy is a copy that cannot be filtered until the headers of its original are loaded.
-type filteredCopy struct {
+// copyAwaitingFilter is a copy that cannot be filtered until the headers of its original are loaded.
+type copyAwaitingFilter struct {
 	arrival
 	key     string
 	headers []byte
 }
 
-// selectCopies appends the copies that the filter selects.
-func (r *reconciler) selectCopies(ctx context.Context, messages []arrival, copies map[eventstore.Position][]filteredCopy) ([]arrival, error) {
+// appendMatchingCopies appends the copies that the filter selects.
+func (r *reconciler) appendMatchingCopies(ctx context.Context, messages []arrival, copies map[eventstore.Position][]copyAwaitingFilter) ([]arrival, error) {
 	err := r.eachArrivalAt(ctx, slices.Collect(maps.Keys(copies)), true, func(origin *Event) {
 		for _, c := range copies[origin.Position] {
 			headers := origin.Headers
 			if len(c.headers) > 0 {
 				headers = mergeObjects(headers, c.headers)
 			}
-			if r.selects(c.key, headers) {
+			if r.messageFilter(c.key, headers) {
 				messages = append(messages, c.arrival)
 			}
 		}
@@ -224,7 +224,7 @@ func (r *reconciler) selectCopies(ctx context.Context, messages []arrival, copie
 	})
 	for _, orphans := range copies {
 		for _, c := range orphans {
-			if c.unknown = r.Match.Pattern == nil; c.unknown || r.selects(c.key, c.headers) {
+			if c.filterUndecidable = r.Match.Pattern == nil; c.filterUndecidable || r.messageFilter(c.key, c.headers) {
 				messages = append(messages, c.arrival)
 			}
 		}

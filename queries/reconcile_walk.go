@@ -11,8 +11,8 @@ import (
 
 // Limits on one traversal of message descendants during a reconciliation.
 const (
-	walkBatch    = 1 << 15 // source messages per walk
-	maxWalkDepth = 1000    // maximum number of generations
+	walkBatchSize = 1 << 15 // source messages per walk
+	maxWalkDepth  = 1000    // maximum number of generations
 )
 
 // maxWalkSize limits the messages and edges in one walk. Tests lower it.
@@ -22,43 +22,43 @@ var maxWalkSize = 100_000
 // caused), one generation at a time. It stops at messages in the target channel.
 type effectWalk struct {
 	*reconciler
-	sources     []effectNode                         // the batch's source messages, in order
-	nodes       map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
-	edges       []effectEdge
-	targetEdges []targetEdge
-	runs        map[runKey]lastRun
-	next        []*effectNode // the messages to visit at the next depth
-	truncated   bool          // the traversal hit its size limit and omitted descendants
+	sources          []effectNode                         // the batch's source messages, in order
+	nodes            map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
+	edges            []effectEdge
+	targetEdges      []targetEdge
+	lastRecallCopies map[channelOriginKey]lastRecallCopy
+	nextGeneration   []*effectNode // the messages to visit at the next depth
+	truncated        bool          // the traversal hit its size limit and omitted descendants
 }
 
 type effectEdge struct {
 	parent, child *effectNode
-	caused        bool // the child is an effect, not a copy or a correction
+	isCausal      bool // the child is an effect, not a copy or a correction
 }
 
 // targetEdge leads to a message in the target channel.
 type targetEdge struct {
 	effectNode
-	parent *effectNode
-	at     int64
-	caused bool
+	parent   *effectNode
+	at       int64
+	isCausal bool
 }
 
-// runKey identifies the copies of one origin in one channel.
-type runKey struct {
-	channel *channelLife
+// channelOriginKey identifies the copies of one origin in one channel.
+type channelOriginKey struct {
+	channel *channelIncarnation
 	origin  eventstore.MessageID
 }
 
-// lastRun describes the latest of these copies that a recall has made.
-type lastRun struct {
-	id      eventstore.MessageID
-	checked bool // it is one of the messages that the reconciliation checks
+// lastRecallCopy describes the latest of these copies that a recall has made.
+type lastRecallCopy struct {
+	id               eventstore.MessageID
+	inReconcileScope bool // it is one of the messages that the reconciliation checks
 }
 
 func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 	w.nodes = make(map[eventstore.MessageID]*effectNode, len(batch))
-	w.sources, w.next = make([]effectNode, len(batch)), make([]*effectNode, 0, len(batch))
+	w.sources, w.nextGeneration = make([]effectNode, len(batch)), make([]*effectNode, 0, len(batch))
 	for i := range batch {
 		c, err := w.tierAt(batch[i].position).channelOf(ctx, &batch[i])
 		if err != nil {
@@ -67,17 +67,17 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		w.sources[i] = effectNodeOf(&batch[i], c)
 		w.add(&w.sources[i])
 	}
-	w.runs = map[runKey]lastRun{}
+	w.lastRecallCopies = map[channelOriginKey]lastRecallCopy{}
 	for i := range batch { // a later recall may have copied what a recalled copy came from, so look there too
 		for _, id := range [...]eventstore.MessageID{batch[i].parent, batch[i].origin} {
-			if batch[i].recall != 0 && w.nodes[id] == nil {
+			if batch[i].recallPosition != 0 && w.nodes[id] == nil {
 				w.add(&effectNode{id: id, origin: batch[i].origin, channel: w.sources[i].channel})
 			}
 		}
 	}
-	for depth := 0; len(w.next) > 0; depth++ {
-		generation := w.next
-		w.next = nil
+	for depth := 0; len(w.nextGeneration) > 0; depth++ {
+		generation := w.nextGeneration
+		w.nextGeneration = nil
 		if depth < maxWalkDepth && !w.truncated {
 			if err := w.expand(ctx, generation); err != nil {
 				return err
@@ -89,15 +89,15 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 			}
 		}
 	}
-	if err := w.readTarget(ctx); err != nil {
+	if err := w.readTargetWithdrawals(ctx); err != nil {
 		return err
 	}
 	w.propagateResults()
 	return nil
 }
 
-// readTarget finds out which messages in the target channel were withdrawn, and whether a consumer got them before.
-func (w *effectWalk) readTarget(ctx context.Context) error {
+// readTargetWithdrawals finds out which messages in the target channel were withdrawn, and whether a consumer got them before.
+func (w *effectWalk) readTargetWithdrawals(ctx context.Context) error {
 	slices.SortFunc(w.targetEdges, func(a, b targetEdge) int { return cmp.Compare(a.id, b.id) })
 	var nodes []*effectNode
 	for i := range w.targetEdges {
@@ -105,16 +105,18 @@ func (w *effectWalk) readTarget(ctx context.Context) error {
 			nodes = appendDoubling(nodes, &w.targetEdges[i].effectNode)
 		}
 	}
-	err := w.eachChange(ctx, nodes, false, func(c *change, n *effectNode) { n.apply(c, w.cursor.Judged) })
+	err := w.eachChange(ctx, nodes, false, func(c *stateChange, n *effectNode) { n.apply(c, w.cursor.Judged) })
 	if err != nil {
 		return err
 	}
-	return w.eachChange(ctx, slices.DeleteFunc(nodes, func(n *effectNode) bool { return !n.withdrawn }), true, func(c *change, n *effectNode) {
+	return w.eachChange(ctx, slices.DeleteFunc(nodes, func(n *effectNode) bool { return !n.withdrawn }), true, func(c *stateChange, n *effectNode) {
 		n.delivered = n.delivered || c.kind == eventstore.MessageDelivered
 	})
 }
 
-func (w *effectWalk) add(n *effectNode) { w.nodes[n.id], w.next = n, append(w.next, n) }
+func (w *effectWalk) add(n *effectNode) {
+	w.nodes[n.id], w.nextGeneration = n, append(w.nextGeneration, n)
+}
 
 // capacityLeft is how many more messages or edges the walk may hold.
 func (w *effectWalk) capacityLeft() int { return max(0, maxWalkSize-len(w.edges)) }
@@ -137,7 +139,7 @@ func (w *effectWalk) expand(ctx context.Context, generation []*effectNode) error
 // or corrected them.
 func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) (made []eventstore.Position, err error) {
 	var last eventstore.Position
-	err = w.eachChange(ctx, generation, false, func(c *change, n *effectNode) {
+	err = w.eachChange(ctx, generation, false, func(c *stateChange, n *effectNode) {
 		if c.position != last {
 			last = c.position
 			if w.truncated = w.truncated || len(made) > 2*maxWalkSize; !w.truncated { // twice the limit, because an event may be visited twice
@@ -150,18 +152,18 @@ func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) 
 }
 
 // eachChange visits each event that changes one of the messages, once for each message that it names. nodes must be sorted.
-func (w *effectWalk) eachChange(ctx context.Context, nodes []*effectNode, deliveries bool, visit func(*change, *effectNode)) error {
-	byChannel := map[*channelLife][]*effectNode{}
+func (w *effectWalk) eachChange(ctx context.Context, nodes []*effectNode, deliveries bool, visit func(*stateChange, *effectNode)) error {
+	byChannel := map[*channelIncarnation][]*effectNode{}
 	for _, n := range nodes {
 		byChannel[n.channel] = appendDoubling(byChannel[n.channel], n)
 	}
-	var what change
+	var what stateChange
 	for c, nodes := range byChannel {
 		for _, t := range w.tiers {
 			err := t.changes(ctx, c, nodes, deliveries, func(e *Event) {
 				eachReferencedNode(e, nodes, func(n *effectNode) {
 					if what.position != e.Position {
-						what = changeOf(e)
+						what = stateChangeOf(e)
 					}
 					visit(&what, n)
 				})
@@ -205,16 +207,16 @@ func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Posit
 		})
 	})
 	for i := 0; err == nil && i < len(found); i++ {
-		err = w.link(ctx, w.nodes[found[i].parent], &found[i])
+		err = w.addChild(ctx, w.nodes[found[i].parent], &found[i])
 	}
 	return err
 }
 
 // addEffects adds to the graph every message that lists one of the given messages as its cause.
 func (w *effectWalk) addEffects(ctx context.Context, generation []*effectNode) error {
-	claims, err := w.readClaims(ctx, generation)
+	claims, err := w.readCausalPairs(ctx, generation)
 	if err == nil {
-		claims, err = w.linkClaims(ctx, claims, w.targetArrivals)
+		claims, err = w.addCausalEdges(ctx, claims, w.targetArrivals)
 	}
 	if err != nil {
 		return err
@@ -224,16 +226,16 @@ func (w *effectWalk) addEffects(ctx context.Context, generation []*effectNode) e
 		positions[i] = eventstore.Position(c.effect)
 	}
 	found := make([]arrival, 0, len(claims))
-	err = w.eachArrivalAt(ctx, positions, false, func(e *Event) { found = appendEffect(found, e) })
+	err = w.eachArrivalAt(ctx, positions, false, func(e *Event) { found = appendUnlessCorrection(found, e) })
 	if err == nil {
-		_, err = w.linkClaims(ctx, claims, found)
+		_, err = w.addCausalEdges(ctx, claims, found)
 	}
 	return err
 }
 
-// linkClaims adds an edge to the graph for each claim (a pair of a cause and the message it caused) whose caused
+// addCausalEdges adds an edge to the graph for each claim (a pair of a cause and the message it caused) whose caused
 // message is in effects, and returns the remaining claims. Both slices must be sorted by the caused message's ID.
-func (w *effectWalk) linkClaims(ctx context.Context, claims []claim, effects []arrival) (others []claim, err error) {
+func (w *effectWalk) addCausalEdges(ctx context.Context, claims []causalPair, effects []arrival) (others []causalPair, err error) {
 	others = claims[:0]
 	for _, c := range claims {
 		for len(effects) > 0 && effects[0].id < c.effect {
@@ -241,15 +243,15 @@ func (w *effectWalk) linkClaims(ctx context.Context, claims []claim, effects []a
 		}
 		if len(effects) == 0 || effects[0].id != c.effect {
 			others = append(others, c)
-		} else if err := w.link(ctx, w.nodes[c.cause], &effects[0]); err != nil {
+		} else if err := w.addChild(ctx, w.nodes[c.cause], &effects[0]); err != nil {
 			return nil, err
 		}
 	}
 	return others, nil
 }
 
-// readClaims returns the cause-effect pairs to evaluate for a generation of messages, sorted by effect.
-func (w *effectWalk) readClaims(ctx context.Context, generation []*effectNode) (claims []claim, err error) {
+// readCausalPairs returns the cause-effect pairs to evaluate for a generation of messages, sorted by effect.
+func (w *effectWalk) readCausalPairs(ctx context.Context, generation []*effectNode) (claims []causalPair, err error) {
 	ids := make([]eventstore.MessageID, len(generation))
 	for i, n := range generation {
 		ids[i] = n.id
@@ -264,15 +266,15 @@ func (w *effectWalk) readClaims(ctx context.Context, generation []*effectNode) (
 	if w.truncated = len(claims) > w.capacityLeft(); w.truncated && len(w.edges) == 0 && len(generation) > 1 {
 		return nil, nil // the batch is too large, and will be retried with fewer messages
 	}
-	slices.SortFunc(claims, func(a, b claim) int { return cmp.Compare(a.effect, b.effect) })
+	slices.SortFunc(claims, func(a, b causalPair) int { return cmp.Compare(a.effect, b.effect) })
 	for n := len(claims); n > 0 && eventstore.Position(claims[n-1].effect) > w.cursor.Judged; n-- {
 		w.nodes[claims[n-1].cause].activeAfterCutoff, claims = true, claims[:n-1]
 	}
 	return claims, nil
 }
 
-// link adds a child to its parent.
-func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) error {
+// addChild adds a child to its parent.
+func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arrival) error {
 	c, err := w.tierAt(m.position).channelOf(ctx, m)
 	switch {
 	case err != nil:
@@ -286,10 +288,10 @@ func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) e
 			w.add(child)
 		}
 		w.edges = append(w.edges, effectEdge{parent, child, m.parent == 0})
-		parent.recalled = parent.recalled || m.recall != 0
+		parent.recalled = parent.recalled || m.recallPosition != 0
 	}
-	if key := (runKey{c, m.origin}); m.recall != 0 && m.id > w.runs[key].id {
-		w.runs[key] = lastRun{m.id, c.name == w.Source && m.position <= w.cursor.To && w.inPeriod(time.UnixMicro(m.at))}
+	if key := (channelOriginKey{c, m.origin}); m.recallPosition != 0 && m.id > w.lastRecallCopies[key].id {
+		w.lastRecallCopies[key] = lastRecallCopy{m.id, c.name == w.Source && m.position <= w.cursor.To && w.inPeriod(time.UnixMicro(m.at))}
 	}
 	return nil
 }
@@ -298,19 +300,19 @@ func (w *effectWalk) link(ctx context.Context, parent *effectNode, m *arrival) e
 // caused none. It works in descending ID order, so a child, whose ID is higher than its parents', is complete before
 // they inherit from it.
 func (w *effectWalk) propagateResults() {
-	hidden := map[*channelLife]bool{}
+	hidden := map[*channelIncarnation]bool{}
 	for _, n := range w.nodes {
 		h, known := hidden[n.channel]
 		if !known {
 			h = w.MayRead != nil && !w.MayRead(n.channel.name)
 			hidden[n.channel] = h
 		}
-		n.superseded = n.recalled && !n.channel.exchange || w.lastRun(n).id > n.id
-		n.finish(h)
+		n.superseded = n.recalled && !n.channel.exchange || w.lastRecallCopyOf(n).id > n.id
+		n.recordOwnExemption(h)
 	}
 	for i := range w.targetEdges {
 		switch e := &w.targetEdges[i]; {
-		case e.caused && e.parent.superseded, w.lastRun(&e.effectNode).id > e.id:
+		case e.isCausal && e.parent.superseded, w.lastRecallCopyOf(&e.effectNode).id > e.id:
 		case e.withdrawn && !e.delivered:
 			e.parent.effectWithdrawn = true
 		default:
@@ -319,10 +321,12 @@ func (w *effectWalk) propagateResults() {
 	}
 	slices.SortFunc(w.edges, func(a, b effectEdge) int { return cmp.Compare(b.parent.id, a.parent.id) })
 	for _, e := range w.edges {
-		if !e.caused || !e.parent.superseded {
-			e.parent.inherit(e.child)
+		if !e.isCausal || !e.parent.superseded {
+			e.parent.mergeChildResults(e.child)
 		}
 	}
 }
 
-func (w *effectWalk) lastRun(n *effectNode) lastRun { return w.runs[runKey{n.channel, n.origin}] }
+func (w *effectWalk) lastRecallCopyOf(n *effectNode) lastRecallCopy {
+	return w.lastRecallCopies[channelOriginKey{n.channel, n.origin}]
+}

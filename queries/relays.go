@@ -71,7 +71,7 @@ func (q *Queries) Relay(ctx context.Context, name string) (Relay, error) {
 	if err != nil {
 		return Relay{}, wrap(err, "look at relay %s", name)
 	}
-	relay, err := optionalRow(rows, scanRelay, none)
+	relay, err := rowOrNotFound(rows, scanRelay, none)
 	return relay, wrap(err, "look at relay %s", name)
 }
 

@@ -16,10 +16,10 @@ func (q *Queries) ReadFrom(r *eventstore.Replica) {
 // readsReplica reports whether the queries read the replica, whose queue views lag behind.
 func (q *Queries) readsReplica() bool { return q.replica != nil && q.standby == nil }
 
-// fromLog runs a query that needs only the log on the replica. It falls back to the primary if the replica is down,
+// runPreferringReplica runs a query that needs only the log on the replica. It falls back to the primary if the replica is down,
 // lags or fails. The query may refer only to positions known before the call, because only those are sure to be
 // replicated.
-func (q *Queries) fromLog(ctx context.Context, ask func(*Queries) error) error {
+func (q *Queries) runPreferringReplica(ctx context.Context, ask func(*Queries) error) error {
 	if q.standby != nil && q.replica.Ready() && q.replica.Reach(ctx) == nil {
 		if err := ask(q.standby); !q.standby.isReplicaFailure(ctx, err) {
 			return err

@@ -27,7 +27,7 @@ limit $2`
 // Republishes lists all republishes, the newest first. The second result is the cursor of the next
 // page, or "" on the last page.
 func (q *Queries) Republishes(ctx context.Context, f RepublishesFilter) (page []eventstore.Republish, next string, err error) {
-	before, limit, err := checkPage(f.Cursor, f.Limit)
+	before, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
@@ -56,7 +56,7 @@ func (q *Queries) Republish(ctx context.Context, id eventstore.Position) (events
 	if err != nil {
 		return eventstore.Republish{}, wrap(err, "look at republish %d", id)
 	}
-	r, err := optionalRow(rows, scanRepublish, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", id))
+	r, err := rowOrNotFound(rows, scanRepublish, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", id))
 	return r, wrap(err, "look at republish %d", id)
 }
 

@@ -21,7 +21,7 @@ func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spe
 	for i, e := range events {
 		r := e.Revision
 		r.At, r.Action, r.Name = r.At.UTC(), e.action(), e.after.channel
-		r.Kind, _, _ = strings.Cut(e.event, ".")
+		r.Kind, _, _ = strings.Cut(e.eventKind, ".")
 		if e.hasChannelState() {
 			r.Settings, channels = e.channelChanges(&channels[0], &channels[1]), channels[2:]
 		} else if r.Kind != "channel" {
@@ -41,7 +41,7 @@ func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spe
 }
 
 func (e *catalogEvent) action() string {
-	switch _, verb, _ := strings.Cut(e.event, "."); {
+	switch _, verb, _ := strings.Cut(e.eventKind, "."); {
 	case verb == "applied":
 		return spec.ActionApply
 	case verb == "deleted", verb == "revoked":
@@ -54,7 +54,7 @@ func (e *catalogEvent) action() string {
 }
 
 func (e *catalogEvent) hasChannelState() bool {
-	return e.event == "channel.declared" || e.event == "channel.altered"
+	return e.eventKind == "channel.declared" || e.eventKind == "channel.altered"
 }
 
 const channelStatesSQL = `-- queries.channelStates

@@ -26,8 +26,8 @@ type RevisionsFilter struct {
 	Limit   int    // up to MaxLimit; default DefaultLimit
 }
 
-// revisionEvents lists the events of each kind of revision.
-var revisionEvents = map[string][]string{
+// eventsByRevisionKind lists the events of each kind of revision.
+var eventsByRevisionKind = map[string][]string{
 	"channel":  {"channel.declared", "channel.altered", "channel.deleted"},
 	"link":     {"link.declared", "link.altered", "link.deleted"},
 	"relay":    {"relay.declared", "relay.deleted"},
@@ -108,7 +108,7 @@ order by e.position desc`
 // catalogEvent is an event with the state of its object after and before it.
 type catalogEvent struct {
 	spec.Revision
-	event         string
+	eventKind     string
 	after, before objectState
 }
 
@@ -122,11 +122,11 @@ type objectState struct {
 
 // Revisions returns who changed what in the catalog, newest first, as far back as the log reaches.
 func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.RevisionPage, err error) {
-	before, limit, err := checkPage(f.Cursor, f.Limit)
+	before, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err = cmp.Or(err, checkText("channel", f.Channel), checkText("actor", f.Actor)); err != nil {
 		return page, err
 	}
-	kinds, err := eventsOfRevisions(f.Kinds)
+	kinds, err := eventKindsOfRevisions(f.Kinds)
 	if err != nil {
 		return page, err
 	}
@@ -135,7 +135,7 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.R
 		last = min(last, f.Until.Position)
 	}
 	events, err := collect(ctx, q.pool, func(row pgx.CollectableRow) (e catalogEvent, err error) {
-		err = row.Scan(&e.Position, &e.At, &e.Actor, &e.event, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
+		err = row.Scan(&e.Position, &e.At, &e.Actor, &e.eventKind, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
 			&e.before.channel, (*[]byte)(&e.before.data), &e.before.ttl)
 		return e, err
 	}, revisionsSQL, kinds, nullIfEmpty(f.Channel), nullIfEmpty(f.Actor), last, limit+1)
@@ -148,16 +148,16 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.R
 	return page, wrap(err, "read the history of the catalog")
 }
 
-func eventsOfRevisions(kinds []string) (events []string, err error) {
-	all := slices.Sorted(maps.Keys(revisionEvents))
+func eventKindsOfRevisions(kinds []string) (events []string, err error) {
+	all := slices.Sorted(maps.Keys(eventsByRevisionKind))
 	if kinds == nil {
 		kinds = all
 	}
 	for _, kind := range kinds {
-		if revisionEvents[kind] == nil {
-			return nil, invalid("kind", "must be one of %s", strings.Join(all, ", "))
+		if eventsByRevisionKind[kind] == nil {
+			return nil, invalidFieldError("kind", "must be one of %s", strings.Join(all, ", "))
 		}
-		events = append(events, revisionEvents[kind]...)
+		events = append(events, eventsByRevisionKind[kind]...)
 	}
 	return events, nil
 }

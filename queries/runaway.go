@@ -10,11 +10,11 @@ import (
 	"leat/eventstore"
 )
 
-// A chain of messages, each caused by the previous one, counts as a runaway loop if it grows by runawaySteps messages
-// within runawayTime. A job that schedules its own next run stays below that rate.
+// A chain of messages, each caused by the previous one, counts as a runaway loop if it grows by runawayChainLength messages
+// within runawayWindow. A job that schedules its own next run stays below that rate.
 const (
-	runawaySteps = 100
-	runawayTime  = 5 * time.Minute
+	runawayChainLength = 100
+	runawayWindow      = 5 * time.Minute
 )
 
 // Runaway is the end of a chain of messages, each caused by the one before, that grows too fast.
@@ -25,7 +25,7 @@ type Runaway struct {
 	Channels []string      // names of the channels that the chain passed through
 }
 
-const latestEffectsSQL = `-- queries.latestEffects
+const latestCausedMessagesSQL = `-- queries.latestEffects
 select f.last_message
 from leat.channel_flows f
 where f.generation = ` + causesGenerationSQL + `
@@ -38,16 +38,16 @@ limit 100`
 // of channels, it starts from the latest message in one that was caused by a message in the other, if that is at most
 // ten minutes old.
 func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
-	latest, err := queryWithPlanSettings(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestEffectsSQL)
+	latest, err := queryWithPlanSettings(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestCausedMessagesSQL)
 	for ; len(latest) > 0 && chain == nil && err == nil; latest = latest[1:] {
-		chain, err = q.runawayAt(ctx, latest[0])
+		chain, err = q.detectRunawayChain(ctx, latest[0])
 	}
 	return chain, wrap(err, "look for chains of causes that run away")
 }
 
-// runawayAt checks whether a message ends a runaway chain of messages causing further messages. It walks backwards,
+// detectRunawayChain checks whether a message ends a runaway chain of messages causing further messages. It walks backwards,
 // following each message's most recent cause.
-func (q *Queries) runawayAt(ctx context.Context, id eventstore.MessageID) (*Runaway, error) {
+func (q *Queries) detectRunawayChain(ctx context.Context, id eventstore.MessageID) (*Runaway, error) {
 	chain := &Runaway{Last: id}
 	for end := (time.Time{}); ; chain.Steps++ {
 		path, err := q.ancestry(ctx, id, maxAncestors)
@@ -59,9 +59,9 @@ func (q *Queries) runawayAt(ctx context.Context, id eventstore.MessageID) (*Runa
 			end = origin.At
 		}
 		switch chain.Took = end.Sub(origin.At); {
-		case chain.Took > runawayTime:
+		case chain.Took > runawayWindow:
 			return nil, nil
-		case chain.Steps == runawaySteps:
+		case chain.Steps == runawayChainLength:
 			slices.Sort(chain.Channels)
 			chain.Channels = slices.Compact(chain.Channels)
 			return chain, nil

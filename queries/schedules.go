@@ -74,7 +74,7 @@ func (q *Queries) Schedule(ctx context.Context, name string) (Schedule, error) {
 	if err != nil {
 		return Schedule{}, wrap(err, "look at schedule %s", name)
 	}
-	schedule, err := optionalRow(rows, scanSchedule, none)
+	schedule, err := rowOrNotFound(rows, scanSchedule, none)
 	return schedule, wrap(err, "look at schedule %s", name)
 }
 

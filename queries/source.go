@@ -7,37 +7,37 @@ import (
 	"leat/eventstore"
 )
 
-// source looks up events for the queries about messages: Message, History, Lineage, Flow and Find. The queries
+// eventSource looks up events for the queries about messages: Message, History, Lineage, Flow and Find. The queries
 // interpret the events, so they return the same results for every source.
-type source interface {
+type eventSource interface {
 	// ancestry returns a message, the message that it was copied from, and so on. It ends at the origin, or after the
 	// given number of steps. It returns nothing if the message does not exist.
-	ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error)
+	ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]messageCreation, error)
 	// beginnings returns how each message entered its channel, in any order, omitting unknown messages.
-	beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error)
+	beginnings(ctx context.Context, ids []eventstore.MessageID) ([]messageCreation, error)
 	// effectIndex returns a function, valid for one query, that finds the messages caused by given messages. If
 	// complete is false, the index lags too far behind the log and the function may miss some.
-	effectIndex(ctx context.Context) (find effectFinder, complete bool, err error)
+	effectIndex(ctx context.Context) (find causedMessageFinder, complete bool, err error)
 	// notFound returns the error for a message that the source does not have.
 	notFound(ctx context.Context, id eventstore.MessageID) error
 	// history returns the first events of a message after a position.
-	history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error)
+	history(ctx context.Context, b *messageCreation, after cursor, limit int) ([]Event, error)
 	// checkHistory returns an error if events may be missing after the last page of a history.
-	checkHistory(ctx context.Context, b *beginning, events []Event) error
+	checkHistory(ctx context.Context, b *messageCreation, events []Event) error
 	// content fills in the content of a message and the time of its origin, and returns the current time.
-	content(ctx context.Context, b *beginning, m *Message) (now time.Time, err error)
+	content(ctx context.Context, b *messageCreation, m *Message) (now time.Time, err error)
 	// excerpts returns the headers and the start of the payload of each message, in the order given.
-	excerpts(ctx context.Context, list []beginning) ([]excerpt, error)
-	effects(ctx context.Context) (effects, error)
+	excerpts(ctx context.Context, list []messageCreation) ([]excerpt, error)
+	effects(ctx context.Context) (transitionsByKind, error)
 
 	// familyEvents returns the events of the given messages, sorted by message and position. If there are more than
 	// limit events, some messages' events may be omitted.
-	familyEvents(ctx context.Context, list []beginning, limit int) ([]familyEvent, error)
+	familyEvents(ctx context.Context, list []messageCreation, limit int) ([]familyEvent, error)
 	// copies returns the first copies that the given routing events made, sorted by event and ID, excluding the known
 	// IDs.
-	copies(ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]beginning, error)
+	copies(ctx context.Context, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]messageCreation, error)
 	// pauses returns for each message at least those events of its queue that began or ended a pause, in order.
-	pauses(ctx context.Context, list []beginning) ([][]pause, error)
+	pauses(ctx context.Context, list []messageCreation) ([][]pauseStateEvent, error)
 
 	now(ctx context.Context) (time.Time, error)
 	channelNames(ctx context.Context) ([]ChannelName, error)
@@ -53,8 +53,8 @@ type source interface {
 // liveLog is the source that reads PostgreSQL. Its methods are beside their statements.
 type liveLog struct{ q *Queries }
 
-// route is an event that has made copies of a message.
-type route struct {
-	parent eventstore.MessageID
-	routed eventstore.Position
+// routedEventRef is an event that has made copies of a message.
+type routedEventRef struct {
+	parent   eventstore.MessageID
+	position eventstore.Position
 }

@@ -13,11 +13,11 @@ import (
 // How many events a page of a filtered log reads at most. If they come from disk, this
 // takes a tenth of a second.
 const (
-	windowEvents  = 50_000 // maximum events scanned per page when searching the whole log
-	windowBatches = 10_000 // when scanning only one channel's events that have lists of message IDs
+	maxWindowEvents      = 50_000 // maximum events scanned per page when searching the whole log
+	maxWindowBatchEvents = 10_000 // when scanning only one channel's events that have lists of message IDs
 )
 
-const endsSQL = `-- queries.ends
+const logBoundsSQL = `-- queries.ends
 select s.last_value,
        coalesce((select b.first_position from leat.log_begin b), 1)
 from leat.position_seq s`
@@ -29,7 +29,7 @@ from leat.position_seq s`
 // once they finish.
 func (q *Queries) positionsFor(ctx context.Context, f *EventsFilter, after eventstore.Position) (found positionRange, to eventstore.Position, err error) {
 	var low, high, drawn, begin eventstore.Position
-	if err = q.pool.QueryRow(ctx, endsSQL).Scan(&drawn, &begin); err != nil {
+	if err = q.pool.QueryRow(ctx, logBoundsSQL).Scan(&drawn, &begin); err != nil {
 		return positionRange{}, 0, err
 	}
 	durable := q.log.DurablePosition
@@ -45,7 +45,7 @@ func (q *Queries) positionsFor(ctx context.Context, f *EventsFilter, after event
 	if f.Kept || f.MessageID != 0 { // ignore the log's start: retention keeps all of a message's history or none
 		begin = 1
 	}
-	if f.beginsBefore(begin, after) {
+	if f.startsBeforeLog(begin, after) {
 		return positionRange{}, 0, eventsGone(begin)
 	}
 	low, to = max(f.From, eventstore.Position(f.MessageID), begin), drawn
@@ -61,12 +61,12 @@ func (q *Queries) positionsFor(ctx context.Context, f *EventsFilter, after event
 	}
 	high = min(high, to)
 	if !f.Since.IsZero() {
-		if low, err = q.firstSince(ctx, f.Since.Add(-eventstore.ClockSlack), low, high+1); err != nil {
+		if low, err = q.firstPositionSince(ctx, f.Since.Add(-eventstore.ClockSlack), low, high+1); err != nil {
 			return positionRange{}, 0, err
 		}
 	}
 	if !f.Until.IsZero() {
-		end, err := q.firstSince(ctx, f.Until.Add(eventstore.ClockSlack), low, high+1)
+		end, err := q.firstPositionSince(ctx, f.Until.Add(eventstore.ClockSlack), low, high+1)
 		if err != nil {
 			return positionRange{}, 0, err
 		}
@@ -80,17 +80,17 @@ func (q *Queries) positionsFor(ctx context.Context, f *EventsFilter, after event
 	return positionRange{low, high}, to, err
 }
 
-const firstSinceSQL = `-- queries.firstSince
+const firstPositionSinceSQL = `-- queries.firstSince
 select leat_core.position_at($1, $2, $3)`
 
-// firstSince returns the first position in [low, end) from which events may be at or after the given time. It returns
+// firstPositionSince returns the first position in [low, end) from which events may be at or after the given time. It returns
 // end if all events are older.
-func (q *Queries) firstSince(ctx context.Context, at time.Time, low, end eventstore.Position) (first eventstore.Position, err error) {
-	err = q.pool.QueryRow(ctx, firstSinceSQL, at, low, end).Scan(&first)
+func (q *Queries) firstPositionSince(ctx context.Context, at time.Time, low, end eventstore.Position) (first eventstore.Position, err error) {
+	err = q.pool.QueryRow(ctx, firstPositionSinceSQL, at, low, end).Scan(&first)
 	return first, err
 }
 
-const windowSQL = `-- queries.window
+const windowEndSQL = `-- queries.window
 select e.position
 from leat.events e
 where e.position between $1 and $2
@@ -98,7 +98,7 @@ order by e.position
 offset $3
 limit 1`
 
-const windowBackSQL = `-- queries.windowBack
+const windowEndDescSQL = `-- queries.windowBack
 select e.position
 from leat.events e
 where e.position between $1 and $2
@@ -106,31 +106,31 @@ order by e.position desc
 offset $3
 limit 1`
 
-// batchWindowSQL reads one channel at a time, because only then does the index events_batches give the right order. It
+// batchWindowEndSQL reads one channel at a time, because only then does the index events_batches give the right order. It
 // uses a row comparison for the channel, or the planner would scan the whole log by primary key. The lower bound is a
 // subquery, because the planner would underestimate the rows after a constant. The condition with "or" is for partition
 // pruning, as in leat_core.is_active.
-const batchWindowSQL = `-- queries.batchWindow
+const batchWindowEndSQL = `-- queries.batchWindow
 select min(coalesce(w.position, $2))
 from unnest($4::integer[]) c (id)
 left join lateral (
-    select e.position` + windowBatchesSQL + `
+    select e.position` + fromBatchEventsSQL + `
     order by e.channel_id, e.position
     offset $3
     limit 1
 ) w on true`
 
-const batchWindowBackSQL = `-- queries.batchWindowBack
+const batchWindowEndDescSQL = `-- queries.batchWindowBack
 select max(coalesce(w.position, $1))
 from unnest($4::integer[]) c (id)
 left join lateral (
-    select e.position` + windowBatchesSQL + `
+    select e.position` + fromBatchEventsSQL + `
     order by e.channel_id desc, e.position desc
     offset $3
     limit 1
 ) w on true`
 
-const windowBatchesSQL = `
+const fromBatchEventsSQL = `
 
     from leat.events e
     where (e.channel_id, e.position) between (c.id, $1) and (c.id, $2)
@@ -141,17 +141,17 @@ const windowBatchesSQL = `
 // nextWindow returns the next positions that one statement reads. In reverse order, these
 // are the last positions that are left.
 func (r *LogReader) nextWindow(ctx context.Context, all positionRange) (positionRange, error) {
-	sql, size := windowSQL, windowEvents
+	sql, size := windowEndSQL, maxWindowEvents
 	switch {
-	case r.filter.onlyBatches() && r.filter.Backwards:
-		sql, size = batchWindowBackSQL, windowBatches
-	case r.filter.onlyBatches():
-		sql, size = batchWindowSQL, windowBatches
+	case r.filter.matchesOnlyBatchEvents() && r.filter.Backwards:
+		sql, size = batchWindowEndDescSQL, maxWindowBatchEvents
+	case r.filter.matchesOnlyBatchEvents():
+		sql, size = batchWindowEndSQL, maxWindowBatchEvents
 	case r.filter.Backwards:
-		sql = windowBackSQL
+		sql = windowEndDescSQL
 	}
 	args := []any{pgx.QueryExecModeCacheDescribe, all.low, all.high, size - 1}
-	if r.filter.onlyBatches() {
+	if r.filter.matchesOnlyBatchEvents() {
 		args = append(args, int32s(r.channels))
 	}
 	var end eventstore.Position
@@ -166,16 +166,16 @@ func (r *LogReader) nextWindow(ctx context.Context, all positionRange) (position
 	}
 }
 
-const narrowSQL = `-- queries.narrow
+const limitPartitionSpanSQL = `-- queries.narrow
 select case when $3 then greatest($1, (select c.low from leat.closed_partitions c where c.low <= $2 order by c.high desc offset 7 limit 1)) else $1::bigint end,
        case when $3 then $2::bigint else least($2, (select c.high - 1 from leat.closed_partitions c where c.high > $1 order by c.high offset 7 limit 1)) end`
 
-// narrow returns a prefix of a position range, or a suffix if end is set, that spans at most eight closed (no longer
+// limitPartitionSpan returns a prefix of a position range, or a suffix if end is set, that spans at most eight closed (no longer
 // written) log partitions. This limits how many partitions one query opens.
-func (q *Queries) narrow(ctx context.Context, all positionRange, end bool) (part positionRange, err error) {
+func (q *Queries) limitPartitionSpan(ctx context.Context, all positionRange, end bool) (part positionRange, err error) {
 	if all.high-all.low < 8<<23 { // no query needed: 8 log partitions always span at least 8<<23 positions
 		return all, nil
 	}
-	err = q.pool.QueryRow(ctx, narrowSQL, all.low, all.high, end).Scan(&part.low, &part.high)
+	err = q.pool.QueryRow(ctx, limitPartitionSpanSQL, all.low, all.high, end).Scan(&part.low, &part.high)
 	return part, err
 }

@@ -70,14 +70,14 @@ from (
            coalesce(d.waiting - coalesce(sum(m.waiting) over later, 0), 0),
            coalesce(d.dead - coalesce(sum(m.dead) over later, 0), 0),
            m.first_delivery,
-           m.ack` + minutesSQL + `
+           m.ack` + fromChannelMinutesSQL + `
     window later as (partition by c.id order by m.minute desc rows between unbounded preceding and 1 preceding)
 ) s
 where s.minute < $3
 order by s.name,
          s.minute`
 
-const minutesSQL = `
+const fromChannelMinutesSQL = `
     from leat.channel_minutes m
     join leat.channels c on c.id = m.channel_id and c.deleted_at is null
     left join leat.queue_depths d on d.generation = m.generation and d.channel_id = m.channel_id
@@ -103,7 +103,7 @@ with intervals as (
            sum(m.purged) as purged,
            sum(m.discarded) as discarded,
            sum(m.waiting) as waiting,
-           sum(m.dead) as dead` + minutesSQL + `
+           sum(m.dead) as dead` + fromChannelMinutesSQL + `
     group by 1
 ), depth as (
     select sum(d.waiting) as waiting,
@@ -146,7 +146,7 @@ order by s.begin`
 // latencies. The second result is the filter with rounded times.
 func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statistics, StatisticsFilter, error) {
 	if f.To.IsZero() {
-		_, _, now, err := q.now(ctx)
+		_, _, now, err := q.logHeadAndTime(ctx)
 		if err != nil {
 			return nil, f, wrap(err, "read statistics")
 		}
@@ -155,10 +155,10 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if f.From.IsZero() {
 		f.From = f.To.Add(-defaultStatisticsSpan)
 	}
-	if err := f.round(); err != nil {
+	if err := f.normalize(); err != nil {
 		return nil, f, err
 	}
-	channel, err := q.filterChannel(ctx, f.Channel)
+	channel, err := q.optionalChannelID(ctx, f.Channel)
 	if err != nil {
 		return nil, f, wrap(err, "read statistics")
 	}
@@ -167,39 +167,39 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 		sql, args = totalStatisticsSQL, append(args, f.Step, f.Channel)
 	}
 	var s intervalSummary
-	err = q.fromLog(ctx, func(q *Queries) error {
+	err = q.runPreferringReplica(ctx, func(q *Queries) error {
 		s = intervalSummary{filter: f}
 		batch := &pgx.Batch{}
 		batch.Queue(customPlanSQL)
 		batch.Queue(sql, args...).Query(s.read)
 		return q.pool.SendBatch(ctx, batch).Close()
 	})
-	return s.list, f, wrap(err, "read statistics")
+	return s.intervals, f, wrap(err, "read statistics")
 }
 
-func (f *StatisticsFilter) round() error {
+func (f *StatisticsFilter) normalize() error {
 	f.From = f.From.UTC().Truncate(time.Minute)
 	f.To = f.To.UTC().Add(time.Minute - time.Nanosecond).Truncate(time.Minute)
 	switch span := f.To.Sub(f.From); {
 	case span <= 0:
-		return invalid("to", "must be after from")
+		return invalidFieldError("to", "must be after from")
 	case span > MaxStatisticsSpan:
-		return invalid("from", "must be at most 31 days before to")
+		return invalidFieldError("from", "must be at most 31 days before to")
 	case f.Step == 0:
 		f.Step = span
 	case f.Step < time.Minute || f.Step%time.Minute != 0:
-		return invalid("step", "must be whole minutes")
+		return invalidFieldError("step", "must be whole minutes")
 	case span > MaxStatisticsSteps*f.Step:
-		return invalid("step", "must not divide the time into more than %d intervals", MaxStatisticsSteps)
+		return invalidFieldError("step", "must not divide the time into more than %d intervals", MaxStatisticsSteps)
 	}
 	return nil
 }
 
 // intervalSummary aggregates per-minute statistics into intervals.
 type intervalSummary struct {
-	filter             StatisticsFilter
-	list               []Statistics
-	firstDelivery, ack *ddsketch.DDSketch // latency sketches of the last interval in list
+	filter                           StatisticsFilter
+	intervals                        []Statistics
+	firstDeliveryLatency, ackLatency *ddsketch.DDSketch // latency sketches of the last interval in list
 }
 
 func (s *intervalSummary) read(rows pgx.Rows) error {
@@ -215,16 +215,16 @@ func (s *intervalSummary) read(rows pgx.Rows) error {
 		&channel, &minute, &n.Published, &n.Copied, &n.Delivered, &n.Acked, &n.Retried, &n.LeaseExpired, &n.Released, &n.DeadLettered,
 		&n.Recovered, &n.Expired, &n.Purged, &n.Discarded, &waiting, &dead, &first, &ack,
 	}, func() error {
-		if err := s.interval(channel, minute); err != nil {
+		if err := s.ensureInterval(channel, minute); err != nil {
 			return err
 		}
-		last := &s.list[len(s.list)-1]
+		last := &s.intervals[len(s.intervals)-1]
 		last.add(&n)
 		last.Waiting, last.Dead = waiting, dead
-		if err := merge(&s.firstDelivery, first); err != nil {
+		if err := mergeSketch(&s.firstDeliveryLatency, first); err != nil {
 			return err
 		}
-		return merge(&s.ack, ack)
+		return mergeSketch(&s.ackLatency, ack)
 	})
 	if err != nil {
 		return err
@@ -232,14 +232,14 @@ func (s *intervalSummary) read(rows pgx.Rows) error {
 	return s.finishInterval()
 }
 
-// interval starts a new result row for the interval that contains the given minute, unless the last row already covers
+// ensureInterval starts a new result row for the interval that contains the given minute, unless the last row already covers
 // that channel and interval.
-func (s *intervalSummary) interval(channel string, minute time.Time) error {
+func (s *intervalSummary) ensureInterval(channel string, minute time.Time) error {
 	f := s.filter
 	since := minute.Sub(f.From)
 	from := f.From.Add(since - since%f.Step)
-	if len(s.list) > 0 {
-		if last := &s.list[len(s.list)-1]; last.Channel == channel && last.From.Equal(from) {
+	if len(s.intervals) > 0 {
+		if last := &s.intervals[len(s.intervals)-1]; last.Channel == channel && last.From.Equal(from) {
 			return nil
 		}
 	}
@@ -250,21 +250,21 @@ func (s *intervalSummary) interval(channel string, minute time.Time) error {
 	if to.After(f.To) {
 		to = f.To
 	}
-	s.list = append(s.list, Statistics{Channel: channel, From: from, To: to})
+	s.intervals = append(s.intervals, Statistics{Channel: channel, From: from, To: to})
 	return nil
 }
 
 // finishInterval computes the percentiles of the last interval.
 func (s *intervalSummary) finishInterval() (err error) {
-	if len(s.list) == 0 {
+	if len(s.intervals) == 0 {
 		return nil
 	}
-	last := &s.list[len(s.list)-1]
-	if last.FirstDelivery, err = latenciesOf(s.firstDelivery); err != nil {
+	last := &s.intervals[len(s.intervals)-1]
+	if last.FirstDelivery, err = latenciesOf(s.firstDeliveryLatency); err != nil {
 		return err
 	}
-	last.Ack, err = latenciesOf(s.ack)
-	s.firstDelivery, s.ack = nil, nil
+	last.Ack, err = latenciesOf(s.ackLatency)
+	s.firstDeliveryLatency, s.ackLatency = nil, nil
 	return err
 }
 
@@ -283,7 +283,7 @@ func (c *Counts) add(n *Counts) {
 	c.Discarded += n.Discarded
 }
 
-func merge(into **ddsketch.DDSketch, data []byte) error {
+func mergeSketch(into **ddsketch.DDSketch, data []byte) error {
 	if len(data) == 0 {
 		return nil
 	}
@@ -406,7 +406,7 @@ limit $2`
 // Failures lists the keys and reasons with the most failures. channel "" selects all.
 func (q *Queries) Failures(ctx context.Context, channel string, limit int) ([]Failing, error) {
 	var list []Failing
-	err := q.fromLog(ctx, func(q *Queries) (err error) {
+	err := q.runPreferringReplica(ctx, func(q *Queries) (err error) {
 		list, err = queryRanking[Failing](ctx, q, "list failures", failuresSQL, channel, limit)
 		return err
 	})
@@ -418,7 +418,7 @@ func queryRanking[T any](ctx context.Context, q *Queries, what, sql, channel str
 	if err != nil {
 		return nil, err
 	}
-	id, err := q.filterChannel(ctx, channel)
+	id, err := q.optionalChannelID(ctx, channel)
 	if err != nil {
 		return nil, wrap(err, "%s", what)
 	}

@@ -107,10 +107,10 @@ left join (
     limit 1
 ) k on true`
 
-// horizonSQL finds the session with the oldest snapshot, which holds back vacuum. It includes sessions of other
+// vacuumHorizonHolderSQL finds the session with the oldest snapshot, which holds back vacuum. It includes sessions of other
 // databases, because those can hold back vacuum of the shared catalogs, and operators want to see them. Without
 // pg_read_all_stats, a role cannot see the sessions of other roles.
-const horizonSQL = `-- queries.horizon
+const vacuumHorizonHolderSQL = `-- queries.horizon
 select h.pid,
        h.username,
        h.application,
@@ -176,7 +176,7 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 	if s.SettledHolder, err = q.log.OpenAppend(ctx, s.LastPosition+1); err != nil {
 		return s, wrap(err, "find the oldest append")
 	}
-	horizon, err := collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[eventstore.Holder], horizonSQL)
+	horizon, err := collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[eventstore.Holder], vacuumHorizonHolderSQL)
 	if err != nil {
 		return s, wrap(err, "find the horizon")
 	}

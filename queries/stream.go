@@ -41,8 +41,8 @@ select f.channel_id,
        f.audited
 from leat_core.find_start($1, $2, $3, $4, nullif($5::bigint, 0)) f`
 
-// stream is a stream with its bounds, and the offset where reading begins.
-type stream struct {
+// streamBounds is a stream with its bounds, and the offset where reading begins.
+type streamBounds struct {
 	id      eventstore.ChannelID
 	epoch   eventstore.Position
 	first   eventstore.Offset
@@ -82,13 +82,13 @@ func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilte
 }
 
 // fill reads until the page is full. With a pattern, it searches MaxLimit messages.
-func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s stream, pattern eventstore.Pattern, limit int) error {
+func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s streamBounds, pattern eventstore.Pattern, limit int) error {
 	look := limit
 	if !pattern.IsZero() {
 		look = MaxLimit
 	}
 	cursor, below := streamlog.Cursor{Channel: s.id, Next: s.next}, min(s.end, s.next+eventstore.Offset(look))
-	for room := pageBytes; cursor.Next < below && room > 0 && len(p.Messages) < limit; {
+	for room := maxPageBytes; cursor.Next < below && room > 0 && len(p.Messages) < limit; {
 		read, err := cursor.Read(ctx, conn, below, room)
 		if err != nil || len(read.Messages) == 0 {
 			return err
@@ -124,15 +124,15 @@ var startKinds = map[eventstore.StartKind]string{
 	eventstore.StartTime:     "time",
 }
 
-func findStream(ctx context.Context, tx querier, name string, start eventstore.Start) (stream, error) {
+func findStream(ctx context.Context, tx querier, name string, start eventstore.Start) (streamBounds, error) {
 	if checkText("stream", name) != nil {
-		return stream{}, channelNotFound(name)
+		return streamBounds{}, channelNotFound(name)
 	}
 	rows, err := tx.Query(ctx, streamSQL, name, startKinds[start.Kind], start.Offset, start.Time, start.Epoch)
 	if err != nil {
-		return stream{}, err
+		return streamBounds{}, err
 	}
-	return pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (s stream, err error) {
+	return pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (s streamBounds, err error) {
 		err = row.Scan(&s.id, &s.epoch, &s.first, &s.end, &s.next, &s.audited)
 		return s, err
 	})

@@ -20,20 +20,20 @@ func (q *Queries) ContinueInto(r *archive.Reader) { q.archive = r }
 // errArchived aborts the attempt to run a query on the database alone.
 var errArchived = eventstore.NewError(eventstore.EventsGone, "The events are in the archive.")
 
-// fromHistory runs ask on the log and, if necessary, the archive. It may use a replica, and may call ask more than
+// runOnLogOrArchive runs ask on the log and, if necessary, the archive. It may use a replica, and may call ask more than
 // once.
-func (q *Queries) fromHistory(ctx context.Context, ask func(*Queries) error) error {
-	return q.fromTiers(ctx, q.fromLog, ask)
+func (q *Queries) runOnLogOrArchive(ctx context.Context, ask func(*Queries) error) error {
+	return q.runWithArchiveFallback(ctx, q.runPreferringReplica, ask)
 }
 
-// fromPrimary runs a query callback against the primary database, never a replica, and adds the archive if necessary.
+// runOnPrimaryOrArchive runs a query callback against the primary database, never a replica, and adds the archive if necessary.
 // It may run the callback more than once.
-func (q *Queries) fromPrimary(ctx context.Context, ask func(*Queries) error) error {
-	return q.fromTiers(ctx, func(_ context.Context, ask func(*Queries) error) error { return ask(q) }, ask)
+func (q *Queries) runOnPrimaryOrArchive(ctx context.Context, ask func(*Queries) error) error {
+	return q.runWithArchiveFallback(ctx, func(_ context.Context, ask func(*Queries) error) error { return ask(q) }, ask)
 }
 
-// fromTiers first tries without the archive, so that queries about recent messages never wait for it.
-func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Context, func(*Queries) error) error, ask func(*Queries) error) error {
+// runWithArchiveFallback first tries without the archive, so that queries about recent messages never wait for it.
+func (q *Queries) runWithArchiveFallback(ctx context.Context, fromDatabase func(context.Context, func(*Queries) error) error, ask func(*Queries) error) error {
 	if q.archive == nil {
 		return fromDatabase(ctx, ask)
 	}
@@ -100,15 +100,15 @@ order by 1`
 
 // withArchive adds an archive to the source. reached is the position up to which the continuous archiver has written the
 // archive and verified that it belongs to this log.
-func (t *tieredLog) withArchive(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ source, err error) {
+func (t *tieredLog) withArchive(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ eventSource, err error) {
 	rest, end := &recentLog{live: t.liveLog, boundary: t.logBegin}, t.logBegin-1
 	switch {
 	case s.Last < end && reached >= end:
-		return nil, errArchiveCut(s.Last, reached)
+		return nil, errArchiveTruncated(s.Last, reached)
 	case s.Last < end: // the archive ends before the log begins: it is new, or retention has outrun it
 		return t.liveLog, nil
 	case reached < end:
-		if err := rest.checkSame(ctx, s); err != nil {
+		if err := rest.checkArchiveIdentity(ctx, s); err != nil {
 			return nil, err
 		}
 	}
@@ -136,19 +136,21 @@ func (t *tieredLog) requireArchive() error {
 	return errArchived
 }
 
-func (t *tieredLog) isOld(id eventstore.MessageID) bool { return eventstore.Position(id) < t.logBegin }
+func (t *tieredLog) predatesLiveLog(id eventstore.MessageID) bool {
+	return eventstore.Position(id) < t.logBegin
+}
 
 // inArchive reports whether some of a message's events may exist only in the archive. That applies to a message found
 // in the archive, and to an old stream message: only in streams can retention keep a message but drop some of its
 // events.
-func (t *tieredLog) inArchive(b *beginning) bool {
-	return b.archived || t.isOld(b.ID) && b.Offset != nil
+func (t *tieredLog) inArchive(b *messageCreation) bool {
+	return b.archived || t.predatesLiveLog(b.ID) && b.Offset != nil
 }
 
-func (t *tieredLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []beginning, err error) {
+func (t *tieredLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []messageCreation, err error) {
 	for id != 0 && len(path) <= steps {
 		more, err := t.liveLog.ancestry(ctx, id, steps-len(path))
-		if err == nil && len(more) == 0 && t.isOld(id) {
+		if err == nil && len(more) == 0 && t.predatesLiveLog(id) {
 			if err = t.requireArchive(); err == nil {
 				more, err = t.archived.ancestry(ctx, id, 0)
 			}
@@ -161,13 +163,13 @@ func (t *tieredLog) ancestry(ctx context.Context, id eventstore.MessageID, steps
 	return path, nil
 }
 
-func (t *tieredLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error) {
+func (t *tieredLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]messageCreation, error) {
 	list, err := t.liveLog.beginnings(ctx, ids)
 	found := map[eventstore.MessageID]bool{}
 	for i := range list {
 		found[list[i].ID] = true
 	}
-	missing := slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return found[id] || !t.isOld(id) })
+	missing := slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return found[id] || !t.predatesLiveLog(id) })
 	if err != nil || len(missing) == 0 {
 		return list, err
 	}
@@ -180,11 +182,11 @@ func (t *tieredLog) beginnings(ctx context.Context, ids []eventstore.MessageID) 
 
 // effectIndex returns a function that finds the messages caused by given messages. A message is always newer than its
 // cause, so the function consults the archive only for causes that predate the live log.
-func (t *tieredLog) effectIndex(ctx context.Context) (effectFinder, bool, error) {
+func (t *tieredLog) effectIndex(ctx context.Context) (causedMessageFinder, bool, error) {
 	recent, complete, err := t.liveLog.effectIndex(ctx)
 	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
 		effects, err := recent(ctx, causes, limit)
-		if err != nil || !slices.ContainsFunc(causes, t.isOld) {
+		if err != nil || !slices.ContainsFunc(causes, t.predatesLiveLog) {
 			return effects, err
 		}
 		if err := t.requireArchive(); err != nil {
@@ -197,7 +199,7 @@ func (t *tieredLog) effectIndex(ctx context.Context) (effectFinder, bool, error)
 }
 
 func (t *tieredLog) notFound(ctx context.Context, id eventstore.MessageID) error {
-	if !t.isOld(id) {
+	if !t.predatesLiveLog(id) {
 		return t.liveLog.notFound(ctx, id)
 	}
 	if err := t.requireArchive(); err != nil {
@@ -216,7 +218,7 @@ func (t *tieredLog) checkRetained(ctx context.Context, p eventstore.Position) er
 	return t.archived.checkRetained(ctx, p)
 }
 
-func (t *tieredLog) history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error) {
+func (t *tieredLog) history(ctx context.Context, b *messageCreation, after cursor, limit int) ([]Event, error) {
 	if !t.inArchive(b) {
 		return t.liveLog.history(ctx, b, after, limit)
 	}
@@ -226,27 +228,27 @@ func (t *tieredLog) history(ctx context.Context, b *beginning, after cursor, lim
 	return t.archived.history(ctx, b, after, limit)
 }
 
-func (t *tieredLog) content(ctx context.Context, b *beginning, m *Message) (time.Time, error) {
+func (t *tieredLog) content(ctx context.Context, b *messageCreation, m *Message) (time.Time, error) {
 	if !b.archived {
-		if now, err := t.liveLog.content(ctx, b, m); !t.isOld(b.Origin) || !errors.Is(err, pgx.ErrNoRows) {
+		if now, err := t.liveLog.content(ctx, b, m); !t.predatesLiveLog(b.Origin) || !errors.Is(err, pgx.ErrNoRows) {
 			return now, err
 		}
 	}
 	if err := t.requireArchive(); err != nil {
 		return time.Time{}, err
 	}
-	if err := t.archived.recent.checkErased(b); err != nil {
+	if err := t.archived.recent.checkNotErased(b); err != nil {
 		return time.Time{}, err
 	}
 	return t.archived.content(ctx, b, m)
 }
 
-func (t *tieredLog) familyEvents(ctx context.Context, list []beginning, limit int) (rows []familyEvent, err error) {
+func (t *tieredLog) familyEvents(ctx context.Context, list []messageCreation, limit int) (rows []familyEvent, err error) {
 	for _, archived := range []bool{false, true} {
 		var (
-			part    []beginning
+			part    []messageCreation
 			numbers []int
-			from    source = t.liveLog
+			from    eventSource = t.liveLog
 		)
 		for i := range list {
 			if t.inArchive(&list[i]) == archived {
@@ -266,18 +268,18 @@ func (t *tieredLog) familyEvents(ctx context.Context, list []beginning, limit in
 			return nil, err
 		}
 		for _, e := range events {
-			e.n = numbers[e.n-1]
+			e.messageOrdinal = numbers[e.messageOrdinal-1]
 			rows = append(rows, e)
 		}
 	}
-	slices.SortStableFunc(rows, func(a, b familyEvent) int { return a.n - b.n })
+	slices.SortStableFunc(rows, func(a, b familyEvent) int { return a.messageOrdinal - b.messageOrdinal })
 	return rows, nil
 }
 
 func (t *tieredLog) copies(
-	ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int,
-) ([]beginning, error) {
-	if !slices.ContainsFunc(routes, func(r route) bool { return t.isOld(r.parent) }) {
+	ctx context.Context, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int,
+) ([]messageCreation, error) {
+	if !slices.ContainsFunc(routes, func(r routedEventRef) bool { return t.predatesLiveLog(r.parent) }) {
 		return t.liveLog.copies(ctx, routes, known, after, limit)
 	}
 	if err := t.requireArchive(); err != nil {
@@ -286,9 +288,9 @@ func (t *tieredLog) copies(
 	return t.archived.copies(ctx, routes, known, after, limit)
 }
 
-func (t *tieredLog) pauses(ctx context.Context, list []beginning) ([][]pause, error) {
+func (t *tieredLog) pauses(ctx context.Context, list []messageCreation) ([][]pauseStateEvent, error) {
 	pauses, err := t.liveLog.pauses(ctx, list)
-	if err != nil || !slices.ContainsFunc(list, func(b beginning) bool { return t.isOld(b.ID) }) && t.archived == nil {
+	if err != nil || !slices.ContainsFunc(list, func(b messageCreation) bool { return t.predatesLiveLog(b.ID) }) && t.archived == nil {
 		return pauses, err
 	}
 	if err := t.requireArchive(); err != nil {
@@ -316,7 +318,7 @@ func (t *tieredLog) findRange(ctx context.Context, f *EventsFilter) (positionRan
 		if all, err = t.liveLog.findRange(ctx, &recent); err != nil {
 			return all, err
 		}
-		if first, err = t.q.firstSince(ctx, time.Time{}, t.logBegin, all.high+1); err != nil || all.low > first {
+		if first, err = t.q.firstPositionSince(ctx, time.Time{}, t.logBegin, all.high+1); err != nil || all.low > first {
 			return all, err
 		}
 	}
@@ -333,8 +335,8 @@ func (t *tieredLog) findRange(ctx context.Context, f *EventsFilter) (positionRan
 	return all, err
 }
 
-// orphansSQL finds copies whose original messages are no longer in the log, which findSQL misses.
-const orphansSQL = `-- queries.orphans
+// orphanedCopiesSQL finds copies whose original messages are no longer in the log, which findSQL misses.
+const orphanedCopiesSQL = `-- queries.orphans
 select ` + eventColumns + `
 from leat.events e
 join leat.channels c on c.id = e.channel_id
@@ -347,20 +349,20 @@ where e.position between $1 and $2
 order by e.position desc
 limit $6`
 
-// orphansIn returns the newest copy events in a log range whose original messages have been dropped from the log, so
+// orphanedCopiesIn returns the newest copy events in a log range whose original messages have been dropped from the log, so
 // that the regular search (findSQL) misses them. It also returns the lowest position down to which the list is
 // complete.
-func (t *tieredLog) orphansIn(ctx context.Context, f *FindFilter, p searchRange) (orphans []Event, low eventstore.Position, err error) {
+func (t *tieredLog) orphanedCopiesIn(ctx context.Context, f *FindFilter, p searchRange) (orphans []Event, low eventstore.Position, err error) {
 	if p.indexed && f.DedupID != "" { // scan instead: the dedup ID left the index when the original was dropped
 		p.indexed = false
-		if p.positionRange, err = t.q.narrow(ctx, p.positionRange, true); err != nil {
+		if p.positionRange, err = t.q.limitPartitionSpan(ctx, p.positionRange, true); err != nil {
 			return nil, 0, err
 		}
 	}
-	within, likely := p.toRead()
+	within, likely := p.rangeAndCandidates()
 	settings := &pgx.Batch{}
 	settings.Queue(customPlanSQL)
-	orphans, err = queryInBatch(ctx, t.q.pool, settings, scanEvent, orphansSQL, within.low, within.high, t.logBegin, int32s(f.Channels), likely, MaxLimit)
+	orphans, err = queryInBatch(ctx, t.q.pool, settings, scanEvent, orphanedCopiesSQL, within.low, within.high, t.logBegin, int32s(f.Channels), likely, MaxLimit)
 	if len(orphans) == MaxLimit {
 		p.low = orphans[MaxLimit-1].Position
 	}
@@ -374,7 +376,7 @@ func (t *tieredLog) findHits(ctx context.Context, f *FindFilter, all positionRan
 		}
 		return t.archived.findHits(ctx, f, all, limit)
 	}
-	p, err := t.findInRange(ctx, f, positionRange{max(all.low, t.logBegin), all.high}, limit)
+	p, err := t.nextSearchRange(ctx, f, positionRange{max(all.low, t.logBegin), all.high}, limit)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -382,7 +384,7 @@ func (t *tieredLog) findHits(ctx context.Context, f *FindFilter, all positionRan
 	if err != nil || t.logBegin == 1 {
 		return hits, p.low, err
 	}
-	orphans, low, err := t.orphansIn(ctx, f, p)
+	orphans, low, err := t.orphanedCopiesIn(ctx, f, p)
 	hits = slices.DeleteFunc(hits, func(h hit) bool { return h.position < low })
 	if err != nil || len(orphans) == 0 {
 		return hits, low, err

@@ -19,10 +19,10 @@ type recentLog struct {
 	erased   []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
 }
 
-// checkSame refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that
+// checkArchiveIdentity refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that
 // both have.
-func (r *recentLog) checkSame(ctx context.Context, s *archive.Snapshot) error {
-	first, err := r.live.q.firstSince(ctx, time.Time{}, r.boundary, s.Last+1)
+func (r *recentLog) checkArchiveIdentity(ctx context.Context, s *archive.Snapshot) error {
+	first, err := r.live.q.firstPositionSince(ctx, time.Time{}, r.boundary, s.Last+1)
 	if err != nil || first > s.Last {
 		return err
 	}
@@ -37,7 +37,7 @@ func (r *recentLog) checkSame(ctx context.Context, s *archive.Snapshot) error {
 	return err
 }
 
-func (r *recentLog) erases(id eventstore.MessageID) bool {
+func (r *recentLog) isErased(id eventstore.MessageID) bool {
 	if r == nil || eventstore.Position(id) >= r.boundary {
 		return false
 	}
@@ -45,9 +45,9 @@ func (r *recentLog) erases(id eventstore.MessageID) bool {
 	return found
 }
 
-// checkErased withholds a message that the log has erased, until the archive has erased it too.
-func (r *recentLog) checkErased(b *beginning) error {
-	if !r.erases(b.Origin) {
+// checkNotErased withholds a message that the log has erased, until the archive has erased it too.
+func (r *recentLog) checkNotErased(b *messageCreation) error {
+	if !r.isErased(b.Origin) {
 		return nil
 	}
 	e := eventstore.NewError(eventstore.Busy, "Message %d is being erased in the archive; try again soon.", b.ID)
@@ -68,7 +68,7 @@ func (r *recentLog) event(ctx context.Context, p eventstore.Position) (*Event, e
 	return &found[0], nil
 }
 
-const channelThenSQL = `-- queries.channelThen
+const archivedMessageChannelSQL = `-- queries.channelThen
 select c.id,
        c.kind = 'exchange',
        c.deleted_at is not null,
@@ -81,11 +81,11 @@ order by c.epoch desc, c.id desc
 limit 1`
 
 // fillChannelState fills in the current state of a message's channel, if the catalog has the channel.
-func (r *recentLog) fillChannelState(ctx context.Context, b *beginning) (known bool, err error) {
-	if err := r.checkErased(b); err != nil && b.archived {
+func (r *recentLog) fillChannelState(ctx context.Context, b *messageCreation) (known bool, err error) {
+	if err := r.checkNotErased(b); err != nil && b.archived {
 		return false, err
 	}
-	err = r.live.q.pool.QueryRow(ctx, channelThenSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
+	err = r.live.q.pool.QueryRow(ctx, archivedMessageChannelSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return false, nil
 	}
@@ -94,8 +94,8 @@ func (r *recentLog) fillChannelState(ctx context.Context, b *beginning) (known b
 
 // history returns up to limit events of an archived message that are in the live log and follow the given position. A
 // history scan cannot start at an arbitrary position, so it starts at the message's ID and skips the earlier events.
-func (r *recentLog) history(ctx context.Context, b *beginning, after eventstore.Position, limit int) (events []Event, err error) {
-	if err := r.checkErased(b); err != nil {
+func (r *recentLog) history(ctx context.Context, b *messageCreation, after eventstore.Position, limit int) (events []Event, err error) {
+	if err := r.checkNotErased(b); err != nil {
 		return nil, err
 	}
 	err = r.live.q.eachEvent(ctx, b, func(e Event) bool {

@@ -79,16 +79,16 @@ func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, err
 	}
 	graph := graphOf(edges)
 	search := strings.ToLower(f.Search)
-	var seeds []*node
+	var seeds []*channelNode
 	for _, n := range graph {
 		if (f.Around == "" || n.name == f.Around) && strings.Contains(strings.ToLower(n.name), search) {
 			seeds = append(seeds, n)
 		}
 	}
-	slices.SortFunc(seeds, func(a, b *node) int {
-		return cmp.Or(cmp.Compare(distance(a.name, search), distance(b.name, search)), cmp.Compare(a.name, b.name))
+	slices.SortFunc(seeds, func(a, b *channelNode) int {
+		return cmp.Or(cmp.Compare(unmatchedLength(a.name, search), unmatchedLength(b.name, search)), cmp.Compare(a.name, b.name))
 	})
-	chosen := selection{limit: limit, ids: []eventstore.ChannelID{}}
+	chosen := channelSelection{limit: limit, ids: []eventstore.ChannelID{}}
 	topology := Topology{Complete: chosen.walkBreadthFirst(seeds), Total: len(graph), Hidden: map[string]int{}}
 	for _, e := range edges {
 		switch from, to := graph[e.SourceID].chosen, graph[e.TargetID].chosen; {
@@ -105,56 +105,56 @@ func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, err
 	return topology, err
 }
 
-// distance ranks a match: it is the number of bytes of the name that the search text does not cover.
-func distance(name, search string) int {
+// unmatchedLength ranks a match: it is the number of bytes of the name that the search text does not cover.
+func unmatchedLength(name, search string) int {
 	if search == "" {
 		return 0
 	}
 	return len(name) - len(search)
 }
 
-// node is a channel in the graph. Its arrays have an element for each direction: downstream, and upstream.
-type node struct {
-	id      eventstore.ChannelID
-	name    string
-	next    [2][]*node
-	reached [2]bool
-	chosen  bool
+// channelNode is a channel in the graph. Its arrays have an element for each direction: downstream, and upstream.
+type channelNode struct {
+	id                   eventstore.ChannelID
+	name                 string
+	neighborsByDirection [2][]*channelNode
+	reachedByDirection   [2]bool
+	chosen               bool
 }
 
-func graphOf(edges []Edge) map[eventstore.ChannelID]*node {
-	graph := map[eventstore.ChannelID]*node{}
-	at := func(id eventstore.ChannelID, name string) *node {
+func graphOf(edges []Edge) map[eventstore.ChannelID]*channelNode {
+	graph := map[eventstore.ChannelID]*channelNode{}
+	at := func(id eventstore.ChannelID, name string) *channelNode {
 		if graph[id] == nil {
-			graph[id] = &node{id: id, name: name}
+			graph[id] = &channelNode{id: id, name: name}
 		}
 		return graph[id]
 	}
 	for _, e := range edges {
 		from, to := at(e.SourceID, e.Source), at(e.TargetID, e.Target)
-		from.next[0], to.next[1] = append(from.next[0], to), append(to.next[1], from)
+		from.neighborsByDirection[0], to.neighborsByDirection[1] = append(from.neighborsByDirection[0], to), append(to.neighborsByDirection[1], from)
 	}
 	return graph
 }
 
-// selection collects channels until there are too many of them, or of the edges between them.
-type selection struct {
-	limit int
-	ids   []eventstore.ChannelID
-	edges int
+// channelSelection collects channels until there are too many of them, or of the edges between them.
+type channelSelection struct {
+	limit     int
+	ids       []eventstore.ChannelID
+	edgeCount int
 }
 
-func (s *selection) add(n *node) bool {
+func (s *channelSelection) add(n *channelNode) bool {
 	if n.chosen {
 		return true
 	}
-	if len(s.ids) == s.limit || s.edges >= edgesPerChannel*s.limit {
+	if len(s.ids) == s.limit || s.edgeCount >= edgesPerChannel*s.limit {
 		return false
 	}
 	n.chosen, s.ids = true, append(s.ids, n.id)
-	for _, other := range slices.Concat(n.next[0], n.next[1]) {
+	for _, other := range slices.Concat(n.neighborsByDirection[0], n.neighborsByDirection[1]) {
 		if other.chosen {
-			s.edges++
+			s.edgeCount++
 		}
 	}
 	return true
@@ -162,9 +162,9 @@ func (s *selection) add(n *node) bool {
 
 // walkBreadthFirst walks the graph breadth first, and reports whether it finished. It starts from only a few seed channels at a
 // time, so that the limit leaves room for their neighbours.
-func (s *selection) walkBreadthFirst(seeds []*node) bool {
+func (s *channelSelection) walkBreadthFirst(seeds []*channelNode) bool {
 	type step struct {
-		*node
+		*channelNode
 		direction int
 	}
 	for some := range slices.Chunk(seeds, max(1, s.limit/4)) {
@@ -174,14 +174,14 @@ func (s *selection) walkBreadthFirst(seeds []*node) bool {
 		}
 		for ; len(steps) > 0; steps = steps[1:] {
 			at := steps[0]
-			if at.reached[at.direction] {
+			if at.reachedByDirection[at.direction] {
 				continue
 			}
-			if !s.add(at.node) {
+			if !s.add(at.channelNode) {
 				return false
 			}
-			at.reached[at.direction] = true
-			for _, next := range at.next[at.direction] {
+			at.reachedByDirection[at.direction] = true
+			for _, next := range at.neighborsByDirection[at.direction] {
 				steps = append(steps, step{next, at.direction})
 			}
 		}

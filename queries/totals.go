@@ -32,7 +32,7 @@ where t.generation = (select p.generation from leat.projections p where p.name =
 
 // Totals returns the counters of one channel, or of all channels for "". Channels without messages are omitted.
 func (q *Queries) Totals(ctx context.Context, channel string) (map[eventstore.ChannelID]Totals, error) {
-	id, err := q.filterChannel(ctx, channel)
+	id, err := q.optionalChannelID(ctx, channel)
 	if err != nil {
 		return nil, wrap(err, "read totals")
 	}

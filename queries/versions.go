@@ -50,9 +50,9 @@ const keyMessageSQL = `
            coalesce(sum(coalesce(octet_length(c.payload), 0) + pg_column_size(c.headers))
                over (page rows between unbounded preceding and 1 preceding), 0) as before`
 
-// keySQL reads a page of a routing key's messages. Each row begins with the state of the key, and there is at least one.
+// keyPageSQL reads a page of a routing key's messages. Each row begins with the state of the key, and there is at least one.
 // It needs no sort: the one row of key_page drives a function scan, which keeps the order of the entries.
-const keySQL = `-- queries.Key
+const keyPageSQL = `-- queries.Key
 select m.*
 from (
     select p.head, p.first, p.trimmed, p.spent, p.basis, p.valid is true, p.audited,` + keyMessageSQL + `
@@ -73,7 +73,7 @@ func (q *Queries) Key(ctx context.Context, stream, key string, f KeyFilter) (pag
 		return page, err
 	}
 	if f.From < 0 {
-		return page, invalid("from", "must not be negative")
+		return page, invalidFieldError("from", "must not be negative")
 	}
 	known, err := f.snapshotBasis()
 	if err != nil {
@@ -98,8 +98,8 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		row     keyMessage
 	)
 	state := []any{&page.Version, &page.First, &trimmed, &spent, &basis, &page.SnapshotValid, &page.Audited}
-	targets := row.targets(state...)
-	rows, _ := q.pool.Query(ctx, keySQL, stream, key, f.From, f.Backwards, limit, pageBytes, f.Snapshot, known)
+	targets := row.scanTargets(state...)
+	rows, _ := q.pool.Query(ctx, keyPageSQL, stream, key, f.From, f.Backwards, limit, maxPageBytes, f.Snapshot, known)
 	_, err = pgx.ForEachRow(rows, targets, func() error {
 		clear(targets[:len(state)]) // all rows have the same state, so it is decoded only once
 		if m := row.message(key); m != nil {
@@ -149,7 +149,7 @@ from (
 where m.before < $4
 order by m.routing_key`
 
-const keysPrefix = "v."
+const keysCursorPrefix = "v."
 
 // Keys lists the keys of a versioned stream in byte order. next is the cursor of the following page, or "".
 func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (keys []KeyHead, next string, err error) {
@@ -157,7 +157,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 		return nil, "", channelNotFound(stream)
 	}
 	limit, limitErr := checkLimit(limit)
-	from, err := parseKeysetCursor(keysPrefix, cursor)
+	from, err := parseKeysetCursor(keysCursorPrefix, cursor)
 	if err := errors.Join(limitErr, err); err != nil {
 		return nil, "", err
 	}
@@ -167,13 +167,13 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 			head KeyHead
 			last keyMessage
 		)
-		err := row.Scan(last.targets(&following, &head.Version, &head.RoutingKey)...)
+		err := row.Scan(last.scanTargets(&following, &head.Version, &head.RoutingKey)...)
 		head.Message = last.message(head.RoutingKey)
 		return head, err
 	}
-	keys, err = queryWithGenericPlan(ctx, q.pool, scan, keysSQL, stream, from.text, limit, pageBytes)
+	keys, err = queryWithGenericPlan(ctx, q.pool, scan, keysSQL, stream, from.sortText, limit, maxPageBytes)
 	if following != nil {
-		next = keysetCursor{text: *following}.cursor(keysPrefix)
+		next = keysetCursor{sortText: *following}.encode(keysCursorPrefix)
 	}
 	return keys, next, wrap(err, "list the keys of stream %q", stream)
 }
@@ -187,8 +187,8 @@ type keyMessage struct {
 	at                          pgtype.Timestamptz
 }
 
-// targets returns the scan targets of a row whose leading columns go into leading.
-func (r *keyMessage) targets(leading ...any) []any {
+// scanTargets returns the scan targets of a row whose leading columns go into leading.
+func (r *keyMessage) scanTargets(leading ...any) []any {
 	return append(leading, &r.version, &r.offset, &r.id, &r.origin, &r.payload, &r.contentType, &r.headers, &r.at, &r.causes, nil)
 }
 

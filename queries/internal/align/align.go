@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	alignPage                       = 5000 // bounds the messages that one request examines
-	maxPartitions                   = 64
-	noOffset      eventstore.Offset = -1
+	maxMessagesPerSearch                   = 5000 // bounds the messages that one request examines
+	maxPartitions                          = 64
+	noOffset             eventstore.Offset = -1
 )
 
 // Result is the outcome of comparing a replication point with its read model: the response for the client, the offset
@@ -44,7 +44,7 @@ func Compare(ctx context.Context, pool *pgxpool.Pool, stream, point string, requ
 }
 
 func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
-	if err := a.load(ctx); err != nil {
+	if err := a.loadPointState(ctx); err != nil {
 		return domain.Alignment{}, err
 	}
 	if a.request.Generation != 0 && a.request.Generation != a.Generation {
@@ -55,14 +55,14 @@ func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
 			return mismatch("The stream has other messages than those that were applied: rebuild the read model."), nil
 		}
 	}
-	partitions, err := a.storedPartitions(ctx)
+	partitions, err := a.storedPartitionCount(ctx)
 	if err != nil {
 		return domain.Alignment{}, err
 	}
 	if partitions != len(a.Cursors) {
 		return a.repartition(ctx, partitions)
 	}
-	return a.check(ctx)
+	return a.checkForMissing(ctx)
 }
 
 func mismatch(format string, args ...any) domain.Alignment {
@@ -73,23 +73,23 @@ func mismatch(format string, args ...any) domain.Alignment {
 type aligner struct {
 	pointState
 
-	pool          *pgxpool.Pool
-	stream, point string
-	request       domain.AlignRequest
-	applied       []domain.StoredOffset // the stored offsets that record a message applied to the read model
-	start         eventstore.Offset     // start offset of a partition that has no stored offset
-	resetTo       *eventstore.Offset
+	pool               *pgxpool.Pool
+	stream, point      string
+	request            domain.AlignRequest
+	applied            []domain.StoredOffset // the stored offsets that record a message applied to the read model
+	defaultStartOffset eventstore.Offset     // start offset of a partition that has no stored offset
+	resetTo            *eventstore.Offset
 }
 
 // gap is an offset range in which the read model has applied nothing of a partition. Any message of the partition in
 // that range is missing from the read model.
 type gap struct{ low, high eventstore.Offset }
 
-// checkRow returns the negative partition number under which the offsets table records a partition's last check.
-func checkRow(partition int) int { return -1 - partition }
+// progressRowNumber returns the negative partition number under which the offsets table records a partition's last check.
+func progressRowNumber(partition int) int { return -1 - partition }
 
-// row returns the read model's stored offset for partition number n, or a placeholder with offset -1 if it has none.
-func (a *aligner) row(n int) domain.StoredOffset {
+// storedOffset returns the read model's stored offset for partition number n, or a placeholder with offset -1 if it has none.
+func (a *aligner) storedOffset(n int) domain.StoredOffset {
 	if i := slices.IndexFunc(a.request.Offsets, func(row domain.StoredOffset) bool { return row.Partition == n }); i >= 0 {
 		return a.request.Offsets[i]
 	}
@@ -98,33 +98,33 @@ func (a *aligner) row(n int) domain.StoredOffset {
 
 // wasRead reports whether a projector has ever read the partition into this read model.
 func (a *aligner) wasRead(partition int) bool {
-	return a.row(partition).Offset >= 0 || a.row(checkRow(partition)).MessageID != 0
+	return a.storedOffset(partition).Offset >= 0 || a.storedOffset(progressRowNumber(partition)).MessageID != 0
 }
 
 // completeBelow returns the offset below which the read model has all messages of a partition.
 func (a *aligner) completeBelow(partition int) eventstore.Offset {
-	next := max(a.row(partition).Offset, a.row(checkRow(partition)).Offset) + 1
+	next := max(a.storedOffset(partition).Offset, a.storedOffset(progressRowNumber(partition)).Offset) + 1
 	if !a.wasRead(partition) {
-		return max(next, a.start)
+		return max(next, a.defaultStartOffset)
 	}
 	return next
 }
 
-// lock returns the rows of the read model's offsets table that the client must lock before repeating its request, or
+// rowsToLock returns the rows of the read model's offsets table that the client must lock before repeating its request, or
 // nil if it already holds locks on all the given rows.
-func (a *aligner) lock(rows ...int) []int {
+func (a *aligner) rowsToLock(rows ...int) []int {
 	if !slices.ContainsFunc(rows, func(n int) bool { return !slices.Contains(a.request.Locked, n) }) {
 		return nil
 	}
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(rows, a.request.Locked))))
 }
 
-// gaps returns, for each partition, the offsets that the read model may have missed: from its stored offset up to the
+// uncheckedGaps returns, for each partition, the offsets that the read model may have missed: from its stored offset up to the
 // replication point's cursor or the caller's next offset, whichever is higher. due lists the partitions for which the
 // result of checking that range must be stored.
-func (a *aligner) gaps() (gaps []gap, due []int) {
+func (a *aligner) uncheckedGaps() (gaps []gap, due []int) {
 	for partition, cursor := range a.Cursors {
-		g, last := gap{a.completeBelow(partition), cursor}, a.row(checkRow(partition))
+		g, last := gap{a.completeBelow(partition), cursor}, a.storedOffset(progressRowNumber(partition))
 		replayed := false // the caller is rereading offsets that were already checked, so that check is outdated
 		for _, next := range a.request.Next {
 			if next.Partition == partition {
@@ -139,17 +139,17 @@ func (a *aligner) gaps() (gaps []gap, due []int) {
 	return gaps, due
 }
 
-// check looks for a message that the read model lacks, and records how far it has looked, so that no message is examined twice.
-func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error) {
-	gaps, due := a.gaps()
+// checkForMissing looks for a message that the read model lacks, and records how far it has looked, so that no message is examined twice.
+func (a *aligner) checkForMissing(ctx context.Context) (result domain.Alignment, err error) {
+	gaps, due := a.uncheckedGaps()
 	var rows []int
 	for _, partition := range due {
-		rows = append(rows, checkRow(partition))
+		rows = append(rows, progressRowNumber(partition))
 	}
-	if result.Lock = a.lock(rows...); result.Lock != nil {
+	if result.Lock = a.rowsToLock(rows...); result.Lock != nil {
 		return result, nil
 	}
-	found, err := a.search(ctx, gaps)
+	found, err := a.findFirstMissing(ctx, gaps)
 	if err != nil {
 		return result, err
 	}
@@ -171,14 +171,14 @@ func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error
 
 // searchProgressRow returns the row that records how far a partition was searched without finding a missing message.
 func (a *aligner) searchProgressRow(partition int, g gap, found searchResult) domain.StoredOffset {
-	row := a.row(checkRow(partition))
-	row.Offset = min(g.high, max(g.low, found.reached)) - 1
+	row := a.storedOffset(progressRowNumber(partition))
+	row.Offset = min(g.high, max(g.low, found.searchedUpTo)) - 1
 	return row
 }
 
 // rewind requests a reset of the point, to redeliver a message that the read model lacks.
 func (a *aligner) rewind(found searchResult) domain.Alignment {
-	switch lock := a.lock(found.Partition); {
+	switch lock := a.rowsToLock(found.Partition); {
 	case lock != nil: // lock first: another projector may have just applied the missing message
 		return domain.Alignment{Lock: lock}
 	case !a.wasRead(found.Partition):
@@ -199,17 +199,17 @@ func (a *aligner) rewind(found searchResult) domain.Alignment {
 func (a *aligner) repartition(ctx context.Context, before int) (result domain.Alignment, err error) {
 	now := len(a.Cursors)
 	for partition := range max(before, now) {
-		result.Lock = append(result.Lock, partition, checkRow(partition))
+		result.Lock = append(result.Lock, partition, progressRowNumber(partition))
 	}
-	if a.lock(result.Lock...) != nil {
+	if a.rowsToLock(result.Lock...) != nil {
 		return result, nil
 	}
-	newest, gaps, complete := a.newest(), make([]gap, before), a.End
+	newest, gaps, complete := a.newestApplied(), make([]gap, before), a.End
 	for partition := range gaps {
 		gaps[partition] = gap{a.completeBelow(partition), min(newest.Offset+1, a.End)}
 		complete = min(complete, max(gaps[partition].low, gaps[partition].high))
 	}
-	found, err := a.search(ctx, gaps)
+	found, err := a.findFirstMissing(ctx, gaps)
 	switch {
 	case err != nil:
 		return result, err
@@ -237,20 +237,20 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 	return result, nil
 }
 
-// newest returns the row with the highest applied offset.
-func (a *aligner) newest() domain.StoredOffset {
+// newestApplied returns the row with the highest applied offset.
+func (a *aligner) newestApplied() domain.StoredOffset {
 	if len(a.applied) == 0 {
 		return domain.StoredOffset{Offset: noOffset}
 	}
 	return slices.MaxFunc(a.applied, func(x, y domain.StoredOffset) int { return cmp.Compare(x.Offset, y.Offset) })
 }
 
-// storedPartitions returns the partition count under which the read model's offsets were stored. The first alignment
+// storedPartitionCount returns the partition count under which the read model's offsets were stored. The first alignment
 // check records this count. Before that, it is inferred: a count fits if the applied messages' keys hash to their
 // stored partitions. The point's current count is preferred. The count of a deleted point with the same name wins if it
 // fits, and the current point either does not fit or has passed none of the stored offsets.
-func (a *aligner) storedPartitions(ctx context.Context) (int, error) {
-	if recorded := a.row(checkRow(0)).MessageID; recorded != 0 {
+func (a *aligner) storedPartitionCount(ctx context.Context) (int, error) {
+	if recorded := a.storedOffset(progressRowNumber(0)).MessageID; recorded != 0 {
 		return int(recorded), nil
 	}
 	past, err := a.history(ctx)
@@ -262,10 +262,10 @@ func (a *aligner) storedPartitions(ctx context.Context) (int, error) {
 		return past.Created <= row.Offset && row.Offset < a.Cursors[row.Partition]
 	}
 	fitsNow, fitsDeleted := slices.Contains(past.Fitting, now), slices.Contains(past.Fitting, past.Partitions)
-	a.start = a.First
+	a.defaultStartOffset = a.First
 	switch {
 	case len(a.applied) == 0, len(past.Fitting) == 0, fitsNow && (!fitsDeleted || slices.ContainsFunc(a.applied, passed)):
-		a.start = max(a.First, past.Placed)
+		a.defaultStartOffset = max(a.First, past.Placed)
 		return now, nil
 	case fitsDeleted:
 		return past.Partitions, nil
@@ -283,16 +283,16 @@ func checkAlignRequest(r domain.AlignRequest) error {
 	}
 	switch {
 	case len(r.Offsets) > 2*maxPartitions || slices.ContainsFunc(r.Offsets, badRow):
-		return invalid("offsets", "must be the stored rows of at most %d partitions", maxPartitions)
+		return invalidFieldError("offsets", "must be the stored rows of at most %d partitions", maxPartitions)
 	case len(r.Locked) > 2*maxPartitions || slices.ContainsFunc(r.Locked, badNumber):
-		return invalid("locked", "must be the value of lock in the last response")
+		return invalidFieldError("locked", "must be the value of lock in the last response")
 	case len(r.Next) > maxPartitions || slices.ContainsFunc(r.Next, badRow):
-		return invalid("next", "must have at most one message for each partition")
+		return invalidFieldError("next", "must have at most one message for each partition")
 	}
 	return nil
 }
 
-func invalid(field, format string, args ...any) error {
+func invalidFieldError(field, format string, args ...any) error {
 	e := eventstore.NewError(eventstore.InvalidField, format, args...)
 	e.Field = field
 	return e

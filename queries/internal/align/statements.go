@@ -33,7 +33,7 @@ type pointState struct {
 	Keys       []string
 }
 
-func (a *aligner) load(ctx context.Context) (err error) {
+func (a *aligner) loadPointState(ctx context.Context) (err error) {
 	var offsets []int64
 	for _, row := range a.request.Offsets {
 		if row.Partition >= 0 && row.Offset >= 0 {
@@ -94,13 +94,13 @@ type searchResult struct {
 	Missing   eventstore.Offset // first offset that the read model lacks; -1 if there is none
 	Partition int
 
-	reached eventstore.Offset // the offset at which this search stopped
-	more    bool              // more offsets remain to be searched
+	searchedUpTo eventstore.Offset // the offset at which this search stopped
+	more         bool              // more offsets remain to be searched
 }
 
-// search looks for a message that the read model lacks, in the first alignPage offsets of gaps, which has one range per
+// findFirstMissing looks for a message that the read model lacks, in the first maxMessagesPerSearch offsets of gaps, which has one range per
 // partition.
-func (a *aligner) search(ctx context.Context, gaps []gap) (searchResult, error) {
+func (a *aligner) findFirstMissing(ctx context.Context, gaps []gap) (searchResult, error) {
 	var lows, highs []int64
 	all := gap{low: a.End}
 	for _, g := range gaps {
@@ -111,8 +111,8 @@ func (a *aligner) search(ctx context.Context, gaps []gap) (searchResult, error) 
 	if all.low >= all.high {
 		return searchResult{Missing: noOffset}, nil
 	}
-	end := min(all.high, all.low+alignPage)
+	end := min(all.high, all.low+maxMessagesPerSearch)
 	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)
-	found.reached, found.more = end, end < all.high
+	found.searchedUpTo, found.more = end, end < all.high
 	return found, err
 }
