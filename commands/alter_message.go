@@ -32,21 +32,21 @@ type WaitingMessage struct {
 func (b Broker) AlterMessage(
 	ctx context.Context, actor, queue string, id eventstore.MessageID, patch MessagePatch,
 ) (WaitingMessage, error) {
-	return b.changeWaiting(ctx, actor, queue, id, eventstore.MessageAltered, patch)
+	return b.alterWaitingMessage(ctx, actor, queue, id, eventstore.MessageAltered, patch)
 }
 
 // CancelMessage removes a waiting message from its queue. If the message is not ready or delayed, the error is
 // message_not_waiting.
 func (b Broker) CancelMessage(ctx context.Context, actor, queue string, id eventstore.MessageID) error {
-	_, err := b.changeWaiting(ctx, actor, queue, id, eventstore.MessagePurged, MessagePatch{})
+	_, err := b.alterWaitingMessage(ctx, actor, queue, id, eventstore.MessagePurged, MessagePatch{})
 	return err
 }
 
-const changeWaitingSQL = `-- commands.changeWaiting
+const alterWaitingMessageSQL = `-- commands.changeWaiting
 select c.due, c.priority
 from leat_core.change_waiting($1, $2, $3::text::leat.event_kind, nullif($4, ''), coalesce($5, clock_timestamp() + $6), $7) c`
 
-func (b Broker) changeWaiting(
+func (b Broker) alterWaitingMessage(
 	ctx context.Context, actor, queue string, id eventstore.MessageID, kind eventstore.Kind, patch MessagePatch,
 ) (m WaitingMessage, err error) {
 	leave, err := b.env.Enter()
@@ -69,11 +69,11 @@ func (b Broker) changeWaiting(
 	if patch.Delay != nil {
 		delay = stmt.Interval(*patch.Delay)
 	}
-	err = stmt.QueryRow(ctx, b.env.Pool, changeWaitingSQL, []any{ch.ID, id, string(kind), actor, patch.DeliverAt, delay, patch.Priority}, &due, &priority)
+	err = stmt.QueryRow(ctx, b.env.Pool, alterWaitingMessageSQL, []any{ch.ID, id, string(kind), actor, patch.DeliverAt, delay, patch.Priority}, &due, &priority)
 	switch {
 	case core.IsGone(err):
 		b.env.Channels.Forget(queue)
-		return b.changeWaiting(ctx, actor, queue, id, kind, patch)
+		return b.alterWaitingMessage(ctx, actor, queue, id, kind, patch)
 	case err != nil:
 		return m, err
 	case due == nil:

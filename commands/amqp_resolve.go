@@ -11,10 +11,10 @@ import (
 	"leat/eventstore"
 )
 
-// nameHoldersSQL finds the channel that holds each name: the live channel of that name, else one that refers to it as its
+// resolveChannelNamesSQL finds the channel that holds each name: the live channel of that name, else one that refers to it as its
 // dead-letter or alternate exchange, else a deleted channel. Rows of kind vhost are the declared virtual hosts among
 // $3.
-const nameHoldersSQL = `-- commands.nameHolders
+const resolveChannelNamesSQL = `-- commands.nameHolders
 select n.name, h.id, h.kind, case when h.kind = 'exchange' then h.mode else '' end, h.amqp, coalesce(h.amqp ->> 'vhost', ''),
     coalesce(h.id > 0 and h.amqp ->> 'owner' <> $2 and leat_core.broker_is_dead(h.amqp ->> 'owner'), false)
 from unnest($1::text[]) n (name)
@@ -42,7 +42,7 @@ where v.name = any ($3::text[])`
 // the name that a declaration has to use.
 func (b Broker) Resolve(ctx context.Context, at rabbitmq.Address) (Declared, error) {
 	invalid := func(name string) bool { return !eventstore.IsName(name) }
-	rows, err := b.env.Pool.Query(ctx, nameHoldersSQL, slices.DeleteFunc(at.Candidates(), invalid), b.env.Notifier.Broker(), slices.DeleteFunc(at.Rivals(), invalid))
+	rows, err := b.env.Pool.Query(ctx, resolveChannelNamesSQL, slices.DeleteFunc(at.Candidates(), invalid), b.env.Notifier.Broker(), slices.DeleteFunc(at.Rivals(), invalid))
 	if err != nil {
 		return Declared{}, eventstore.FromPg(err)
 	}

@@ -19,9 +19,9 @@ func (b Broker) Use(ctx context.Context, name string) (release func()) {
 	if !eventstore.IsName(name) {
 		return func() {}
 	}
-	b.tracker.Add(name, 1)
+	b.usageTracker.Add(name, 1)
 	_ = b.Touch(ctx, name, 0) // if this fails, the next heartbeat records the use
-	return sync.OnceFunc(func() { b.tracker.Add(name, -1) })
+	return sync.OnceFunc(func() { b.usageTracker.Add(name, -1) })
 }
 
 // Touch marks a queue or stream as in use for the given duration, which postpones its automatic deletion. A channel is
@@ -32,7 +32,7 @@ func (b Broker) Touch(ctx context.Context, name string, lasts time.Duration) err
 	if err != nil {
 		return err
 	}
-	return b.tracker.Touch(ctx, ch, lasts)
+	return b.usageTracker.Touch(ctx, ch, lasts)
 }
 
 const (
@@ -51,7 +51,7 @@ select array(
             where u.channel_id = c.id and (u.consumers > 0 or u.used_until > clock_timestamp() - c.delete_after)) then false
         else not leat_core.channel_in_use(c, true) end
     limit 500)`
-	unusedIDSQL = `-- commands.unusedID
+	autoDeleteChannelIDSQL = `-- commands.unusedID
 select c.id
 from leat.channels c
 where c.name = $1 and c.deleted_at is null and c.kind in ('queue', case when $2 then 'stream' end)`
@@ -75,7 +75,7 @@ func (b Broker) DeleteUnused(ctx context.Context, actor, queue string) (deleted 
 // deleteUnused implements DeleteUnused. If expired is true, the channel's idle timeout must also have passed.
 func (b Broker) deleteUnused(ctx context.Context, actor, queue string, expired bool) (deleted bool, err error) {
 	unused := Precondition{Unused: true, Idle: expired}
-	if err = stmt.QueryRow(ctx, b.env.Pool, unusedIDSQL, []any{queue, expired}, &unused.ID); err == nil {
+	if err = stmt.QueryRow(ctx, b.env.Pool, autoDeleteChannelIDSQL, []any{queue, expired}, &unused.ID); err == nil {
 		_, err = b.Change(ctx, actor, DeleteChannel{Name: queue, Force: true, If: unused})
 	}
 	if core.IsGone(err) || errors.Is(err, pgx.ErrNoRows) || errors.Is(err, &eventstore.Error{Code: eventstore.ChannelInUse}) {
@@ -87,8 +87,8 @@ func (b Broker) deleteUnused(ctx context.Context, actor, queue string, expired b
 // expireRetryDelay is the backoff after an error in deleting idle queues. It is long because a deletion blocks declarations.
 const expireRetryDelay = 30 * time.Second
 
-// expireUnused deletes the queues and streams whose idle timeout has passed.
-func (b Broker) expireUnused(ctx context.Context) (pause time.Duration, err error) {
+// deleteIdleChannels deletes the queues and streams whose idle timeout has passed.
+func (b Broker) deleteIdleChannels(ctx context.Context) (pause time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
 	var queues []string

@@ -54,15 +54,15 @@ type Config struct {
 type Broker struct {
 	Declarations
 
-	env            *core.Env
-	publisher      *publish.Publisher
-	deliverer      *deliver.Deliverer
-	tracker        *usage.Tracker
-	reads          *auditedReads
-	tallies        *lengthCache
-	transactions   chan struct{} // limits concurrent Transact calls, so that lookups and other commands get connections
-	publishWait    time.Duration
-	deadLetterPage int
+	env                *core.Env
+	publisher          *publish.Publisher
+	deliverer          *deliver.Deliverer
+	usageTracker       *usage.Tracker
+	auditedReads       *auditedReads
+	queueLengths       *lengthCache
+	transactSemaphore  chan struct{} // limits concurrent Transact calls, so that lookups and other commands get connections
+	publishWait        time.Duration
+	deadLetterPageSize int
 }
 
 // New makes a Broker. It does not connect to the database.
@@ -84,13 +84,13 @@ func New(cfg Config) *Broker {
 		Metrics: telemetry.NewMetrics(deliver.RetryAction, deliver.DeadLetterAction, deliver.DiscardAction),
 	})
 	b := &Broker{
-		env: env, tracker: usage.NewTracker(env), reads: &auditedReads{}, tallies: &lengthCache{queues: map[string]cachedLength{}},
-		transactions:   make(chan struct{}, max(1, cfg.Pool.Config().MaxConns/4)),
-		publishWait:    cmp.Or(cfg.PublishWait, 30*time.Second),
-		deadLetterPage: cmp.Or(cfg.DeadLetterPage, 100_000),
+		env: env, usageTracker: usage.NewTracker(env), auditedReads: &auditedReads{}, queueLengths: &lengthCache{queues: map[string]cachedLength{}},
+		transactSemaphore:  make(chan struct{}, max(1, cfg.Pool.Config().MaxConns/4)),
+		publishWait:        cmp.Or(cfg.PublishWait, 30*time.Second),
+		deadLetterPageSize: cmp.Or(cfg.DeadLetterPage, 100_000),
 	}
-	b.deliverer = deliver.New(env, b.tracker)
-	b.Declarations = catalog.New(&catalog.Host{Env: env, Deleted: b.deliverer.Gone, CheckMessage: checkScheduled, Outdate: b.invalidateCaches})
+	b.deliverer = deliver.New(env, b.usageTracker)
+	b.Declarations = catalog.New(&catalog.Host{Env: env, Deleted: b.deliverer.Gone, CheckMessage: checkScheduleMessage, Outdate: b.invalidateCaches})
 	b.publisher = publish.New(env, b.Declarations, b.deliverer, b.publishWait)
 	return b
 }
@@ -115,7 +115,7 @@ func (b Broker) Run(ctx context.Context) error {
 	parts.Go(func() error { return relayer.Run(ctx) })
 	parts.Go(func() error { return b.env.Tasks.Run(ctx, "schedules", b.runSchedules) })
 	parts.Go(func() error { return b.deliverer.Run(ctx) })
-	parts.Go(func() error { return b.env.Tasks.Run(ctx, "unused queues", b.expireUnused) })
+	parts.Go(func() error { return b.env.Tasks.Run(ctx, "unused queues", b.deleteIdleChannels) })
 	if err := parts.Wait(); err != nil {
 		return err
 	}

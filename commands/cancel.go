@@ -49,10 +49,10 @@ func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (eventstore.
 	return ch.ID, err
 }
 
-// cancelAndWrite runs a transaction's cancellations, and then its publishes. If a client retries the request, a
+// cancelAndPublish runs a transaction's cancellations, and then its publishes. If a client retries the request, a
 // cancellation would remove the message that the first attempt stored, and deduplication would drop its replacement. In
 // that case, it rolls back and runs again without that cancellation.
-func cancelAndWrite(
+func cancelAndPublish(
 	ctx context.Context, tx pgx.Tx, t Transaction, staged []*publish.Staged, cause eventstore.MessageID,
 ) (result TransactionResult, err error) {
 	skip := make([]bool, len(t.Cancel))
@@ -66,12 +66,12 @@ func cancelAndWrite(
 		if result.Cancel, err = cancelAll(ctx, attempt, t.Cancel, skip); err != nil {
 			return result, err
 		}
-		if result.Publish, err = writeAll(ctx, attempt, t.Publish, staged, cause); err != nil {
+		if result.Publish, err = writePublishes(ctx, attempt, t.Publish, staged, cause); err != nil {
 			return result, err
 		}
 		again := false
 		for i, req := range t.Cancel {
-			if result.Cancel[i] > 0 && (allDuplicates(result.Publish) || repeatsKey(t.Publish, result.Publish, req.RoutingKey)) {
+			if result.Cancel[i] > 0 && (allDuplicates(result.Publish) || hasDuplicateWithKey(t.Publish, result.Publish, req.RoutingKey)) {
 				skip[i], again = true, true
 			}
 		}
@@ -84,8 +84,8 @@ func cancelAndWrite(
 	}
 }
 
-// repeatsKey reports whether a message with a key is the duplicate of one that an earlier transaction has stored.
-func repeatsKey(requests []PublishRequest, results []PublishResult, key string) bool {
+// hasDuplicateWithKey reports whether a message with a key is the duplicate of one that an earlier transaction has stored.
+func hasDuplicateWithKey(requests []PublishRequest, results []PublishResult, key string) bool {
 	stored := map[eventstore.MessageID]bool{}
 	for i, result := range results {
 		for n, m := range result.Messages {

@@ -35,7 +35,7 @@ begin
                     wanted.name, setting.key, setting.have, setting.wanted, setting.key using errcode = 'LE004', column = setting.key;
             end if;
             -- The error detail is a JSON array of the channel name, the current value and the requested value. It gives
-            -- durations in seconds and channels by name. catalog.conflictOf turns it into the error message for the
+            -- durations in seconds and channels by name. catalog.conflictMessage turns it into the error message for the
             -- client.
             raise exception 'Channel % exists with % %, not %.', wanted.name, setting.key, setting.have, setting.wanted
                 using errcode = 'LE004', column = setting.key, detail = to_jsonb(wanted.name) || (

@@ -56,7 +56,7 @@ func (b Broker) setCircuit(ctx context.Context, req CircuitRequest, state string
 		return CircuitResult{}, err
 	}
 	if !ch.FIFO {
-		return CircuitResult{}, notFIFO(req.Queue)
+		return CircuitResult{}, notFIFOError(req.Queue)
 	}
 	err = stmt.QueryRow(ctx, b.env.DB, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor},
 		&result.Changed, &result.Messages, &result.Remaining)
@@ -76,7 +76,7 @@ func (r CircuitRequest) check() error {
 	return f.Err()
 }
 
-func notFIFO(queue string) *eventstore.Error {
+func notFIFOError(queue string) *eventstore.Error {
 	e := eventstore.NewError(eventstore.InvalidField, "Queue %.300q is not FIFO, so it has no circuits.", queue)
 	e.Field = "name"
 	return e

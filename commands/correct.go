@@ -58,12 +58,12 @@ func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult,
 	}
 	defer leave()
 	for begin, pause := time.Now(), core.BusyBackoff.Min; ; pause = core.BusyBackoff.Next(pause) {
-		result, err := b.correct(ctx, &req)
+		result, err := b.correctDeadLetter(ctx, &req)
 		if core.IsGone(err) { // the queue may have been recreated under the same name
 			b.env.Channels.Forget(req.Queue)
-			result, err = b.correct(ctx, &req)
+			result, err = b.correctDeadLetter(ctx, &req)
 		}
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > busyTimeout {
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > lockRetryTimeout {
 			return result, err
 		}
 		if err := b.env.Pause(ctx, pause); err != nil {
@@ -72,11 +72,11 @@ func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult,
 	}
 }
 
-const correctSQL = `-- commands.correct
+const correctDeadLetterSQL = `-- commands.correct
 select coalesce(c.id, 0), c.routed, c.dead_lettered, c.admitted, (select s.last_value from leat.position_seq s)
 from leat_core.correct_dead($1, $2, $3, $4, $5, nullif($6, ''), nullif($7, '')::jsonb, $8, nullif($9, '')) c`
 
-func (b Broker) correct(ctx context.Context, req *CorrectRequest) (result CorrectResult, err error) {
+func (b Broker) correctDeadLetter(ctx context.Context, req *CorrectRequest) (result CorrectResult, err error) {
 	queue, err := b.env.Channels.Find(ctx, b.env.Pool, req.Queue)
 	if err != nil {
 		return result, err
@@ -95,7 +95,7 @@ func (b Broker) correct(ctx context.Context, req *CorrectRequest) (result Correc
 	args := []any{queue.ID, req.ID, target.Name, req.RoutingKey, req.Payload, req.ContentType, string(req.Headers), ttl, req.Actor}
 	err = pgx.BeginTxFunc(ctx, b.env.Pool, pgx.TxOptions{BeginQuery: beginTransactSQL}, func(tx pgx.Tx) error {
 		var routed bool
-		err := stmt.QueryRow(ctx, tx, correctSQL, args, &result.MessageID, &routed, &result.DeadLettered, &result.CircuitOpen, &result.Position)
+		err := stmt.QueryRow(ctx, tx, correctDeadLetterSQL, args, &result.MessageID, &routed, &result.DeadLettered, &result.CircuitOpen, &result.Position)
 		switch {
 		case err != nil:
 			return stmt.NotExecuted(err)

@@ -64,10 +64,10 @@ func (b Broker) PurgeDeadLetters(ctx context.Context, req DeadLetters) (DeadLett
 		return DeadLettersResult{}, err
 	}
 	defer leave()
-	if err := b.checkDead(&req, true); err != nil {
+	if err := b.checkDeadLetterRequest(&req, true); err != nil {
 		return DeadLettersResult{}, err
 	}
-	return b.runOnDeadLetters(ctx, req, deadCommand{kind: eventstore.MessagePurged, page: b.deadLetterPage})
+	return b.runOnDeadLetters(ctx, req, deadCommand{kind: eventstore.MessagePurged, pageSize: b.deadLetterPageSize})
 }
 
 const settleDeadSQL = `-- commands.settleDead
@@ -80,11 +80,11 @@ from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5,
 
 // deadCommand says what to do with the selected dead letters.
 type deadCommand struct {
-	kind        eventstore.Kind               // MessageRecovered, MessageRedriven or MessagePurged
-	ttl         pgtype.Interval               // TTL of the recovered or redriven messages
-	to          string                        // the channel that gets redriven messages
-	page        int                           // messages in one transaction
-	afterCommit func(...eventstore.ChannelID) // called with the queue after each commit that changed something; may be nil
+	kind          eventstore.Kind               // MessageRecovered, MessageRedriven or MessagePurged
+	ttl           pgtype.Interval               // TTL of the recovered or redriven messages
+	redriveTarget string                        // the channel that gets redriven messages
+	pageSize      int                           // messages in one transaction
+	afterCommit   func(...eventstore.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
 
 // runOnDeadLetters runs a command on the selected dead letters.
@@ -127,11 +127,11 @@ func (w *deadLetterJob) run(ctx context.Context, req DeadLetters) (DeadLettersRe
 }
 
 // How long a command retries while another transaction has locked its dead letters.
-const busyTimeout = 5 * time.Second
+const lockRetryTimeout = 5 * time.Second
 
 // awaitRetry backs off before the next retry. It returns false once the retry timeout has expired.
 func (w *deadLetterJob) awaitRetry(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
-	if time.Since(since) > busyTimeout {
+	if time.Since(since) > lockRetryTimeout {
 		return false, nil
 	}
 	timer := time.NewTimer(*pause)
@@ -157,14 +157,14 @@ func (w *deadLetterJob) checkRunning(ctx context.Context) error {
 	}
 }
 
-const deadStartSQL = `-- commands.deadStart
+const databaseTimeSQL = `-- commands.deadStart
 select clock_timestamp()`
 
 // processPages runs the command on all selected dead letters, page by page. It starts again while
 // other transactions hold some of them.
 func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter) error {
 	var start time.Time
-	if err := stmt.QueryRow(ctx, w.broker.env.DB, deadStartSQL, nil, &start); err != nil {
+	if err := stmt.QueryRow(ctx, w.broker.env.DB, databaseTimeSQL, nil, &start); err != nil {
 		return err
 	}
 	filter := f.args(start)
@@ -190,7 +190,7 @@ func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, 
 			return 0, err
 		}
 		var done, open, others, remaining, next int64
-		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.kind), w.ttl, w.actor, w.page, w.to})
+		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.kind), w.ttl, w.actor, w.pageSize, w.redriveTarget})
 		if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadSQL, args, &done, &open, &others, &remaining, &next, &w.result.Position); err != nil {
 			return 0, err
 		}
@@ -198,7 +198,7 @@ func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, 
 		w.result.CircuitOpen += open
 		w.result.Remaining += remaining
 		busy += others
-		w.report(done)
+		w.reportProgress(done)
 		if next == 0 {
 			return busy, nil
 		}
@@ -206,7 +206,7 @@ func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, 
 	}
 }
 
-func (w *deadLetterJob) report(n int64) {
+func (w *deadLetterJob) reportProgress(n int64) {
 	if n > 0 && w.afterCommit != nil {
 		w.afterCommit(w.ch.ID)
 	}
@@ -217,11 +217,11 @@ func (w *deadLetterJob) report(n int64) {
 
 // Per-message statuses returned by leat_core.settle_dead_ids.
 const (
-	deadDone int16 = iota
-	deadWrongState
-	deadUnknown
-	deadBusy
-	deadUnroutable
+	deadStatusDone int16 = iota
+	deadStatusWrongState
+	deadStatusUnknown
+	deadStatusLocked
+	deadStatusUnroutable
 )
 
 // processIDs runs the command on selected ids, once for each id.
@@ -235,7 +235,7 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.Messa
 		}
 	}
 	for begin, pause := time.Now(), core.BusyBackoff.Min; ; {
-		busy, err := w.try(ctx, left)
+		busy, err := w.processIDsOnce(ctx, left)
 		if err != nil {
 			return err
 		}
@@ -248,7 +248,7 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.Messa
 		}
 		if !more {
 			for _, id := range busy {
-				w.fail(id, eventstore.Busy, "Another transaction holds the message or its key.")
+				w.recordFailure(id, eventstore.Busy, "Another transaction holds the message or its key.")
 			}
 			return nil
 		}
@@ -256,34 +256,34 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.Messa
 	}
 }
 
-// try runs the command on messages once. busy are the messages that other transactions
+// processIDsOnce runs the command on messages once. busy are the messages that other transactions
 // hold.
-func (w *deadLetterJob) try(ctx context.Context, ids []int64) (busy []int64, err error) {
+func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy []int64, err error) {
 	var statuses []int16
-	args := []any{w.ch.ID, ids, string(w.kind), w.ttl, w.actor, w.to}
+	args := []any{w.ch.ID, ids, string(w.kind), w.ttl, w.actor, w.redriveTarget}
 	if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
 		return nil, err
 	}
 	before := w.result.Done
 	for i, s := range statuses {
 		switch s {
-		case deadDone:
+		case deadStatusDone:
 			w.result.Done++
-		case deadWrongState:
-			w.fail(ids[i], eventstore.MessageNotDead, "The message is not among the dead letters.")
-		case deadUnknown:
-			w.fail(ids[i], eventstore.MessageNotFound, "There is no such message in this queue.")
-		case deadUnroutable:
-			w.fail(ids[i], eventstore.Unroutable, "No link of the target channel takes the message.")
-		case deadBusy:
+		case deadStatusWrongState:
+			w.recordFailure(ids[i], eventstore.MessageNotDead, "The message is not among the dead letters.")
+		case deadStatusUnknown:
+			w.recordFailure(ids[i], eventstore.MessageNotFound, "There is no such message in this queue.")
+		case deadStatusUnroutable:
+			w.recordFailure(ids[i], eventstore.Unroutable, "No link of the target channel takes the message.")
+		case deadStatusLocked:
 			busy = append(busy, ids[i])
 		}
 	}
-	w.report(w.result.Done - before)
+	w.reportProgress(w.result.Done - before)
 	return busy, nil
 }
 
-func (w *deadLetterJob) fail(id int64, code eventstore.Code, message string) {
+func (w *deadLetterJob) recordFailure(id int64, code eventstore.Code, message string) {
 	w.result.Failed = append(w.result.Failed, FailedMessage{ID: eventstore.MessageID(id), Code: code, Message: message})
 }
 
@@ -311,8 +311,8 @@ func (f *DeadLettersFilter) args(start time.Time) []any {
 	}
 }
 
-// checkDead validates a selection, and normalizes WithoutKey to an empty RoutingKey. removes is true for a purge.
-func (b Broker) checkDead(req *DeadLetters, removes bool) error {
+// checkDeadLetterRequest validates a selection, and normalizes WithoutKey to an empty RoutingKey. removes is true for a purge.
+func (b Broker) checkDeadLetterRequest(req *DeadLetters, removes bool) error {
 	var f check.Faults
 	f.Label("actor", req.Actor)
 	ways := 0

@@ -23,7 +23,7 @@ type Declared struct {
 	ID     eventstore.ChannelID
 }
 
-const declaredSQL = `-- commands.declared
+const channelDeclarationSQL = `-- commands.declared
 select c.id, c.kind, case when c.kind = 'exchange' then c.mode else '' end, c.amqp,
     coalesce(c.amqp ->> 'owner' <> $2 and leat_core.broker_is_dead(c.amqp ->> 'owner'), false)
 from leat.channels c
@@ -32,14 +32,14 @@ where c.name = $1 and c.deleted_at is null`
 // Declared looks up a channel.
 func (b Broker) Declared(ctx context.Context, name string) (d Declared, err error) {
 	d.Name = name
-	err = stmt.QueryRow(ctx, b.env.Pool, declaredSQL, []any{name, b.env.Notifier.Broker()}, &d.ID, &d.Kind, &d.Type, &d.AMQP, &d.Orphan)
+	err = stmt.QueryRow(ctx, b.env.Pool, channelDeclarationSQL, []any{name, b.env.Notifier.Broker()}, &d.ID, &d.Kind, &d.Type, &d.AMQP, &d.Orphan)
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = core.ChannelNotFound(name)
 	}
 	return d, err
 }
 
-const expiringSQL = `-- commands.expiring
+const hasExpiredMessagesSQL = `-- commands.expiring
 select exists (
     select from leat.queue_runs r
     where r.expires_at is not null and r.state <= ` + stmt.Delayed + ` and r.expires_at <= now() and r.channel_id = $1)
@@ -48,11 +48,11 @@ select exists (
 // Expiring reports whether a queue has expired messages that the background sweeper has yet to dead-letter. If the
 // parameter dropped is true, expired messages that will be dropped instead count too.
 func (b Broker) Expiring(ctx context.Context, queue eventstore.ChannelID, dropped bool) (expiring bool, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, expiringSQL, []any{queue, dropped}, &expiring)
+	err = stmt.QueryRow(ctx, b.env.Pool, hasExpiredMessagesSQL, []any{queue, dropped}, &expiring)
 	return expiring, err
 }
 
-const awaitingSQL = `-- commands.awaiting
+const referringChannelsSQL = `-- commands.awaiting
 select c.name, c.kind
 from leat.channels c
 where c.amqp ->> 'fallback' = $1 and c.dead_letter_to is null and c.deleted_at is null`
@@ -60,7 +60,7 @@ where c.amqp ->> 'fallback' = $1 and c.dead_letter_to is null and c.deleted_at i
 // Awaiting returns the queues and exchanges that named this channel as their dead-letter or alternate exchange before
 // it existed.
 func (b Broker) Awaiting(ctx context.Context, channel string) ([]Declared, error) {
-	rows, err := b.env.Pool.Query(ctx, awaitingSQL, channel)
+	rows, err := b.env.Pool.Query(ctx, referringChannelsSQL, channel)
 	if err != nil {
 		return nil, err
 	}

@@ -88,13 +88,13 @@ const lastEventSQL = `-- commands.lastEvent
 select coalesce(max(e.position), leat_core.active_from() - 1) from leat_core.active_events() e`
 
 const (
-	eraseBatch   = 5000             // messages per batch; each batch costs a scan of the rest of the log
-	eraseTimeout = 15 * time.Minute // how long an erasure transaction retries while blocked by locks
+	eraseBatchSize = 5000             // messages per batch; each batch costs a scan of the rest of the log
+	eraseTimeout   = 15 * time.Minute // how long an erasure transaction retries while blocked by locks
 
 	// Target time for which one erasure transaction (page) blocks publishers. The page size adapts to meet it.
-	eraseLockTarget      = 250 * time.Millisecond
+	targetEraseLockTime  = 250 * time.Millisecond
 	initialErasePageSize = 100
-	minErasePage         = 50 // with fewer messages, the fixed cost of a transaction dominates
+	minErasePageSize     = 50 // with fewer messages, the fixed cost of a transaction dominates
 )
 
 // Erase permanently removes the contents of messages: their payloads, headers, routing keys, and any other data from
@@ -119,10 +119,10 @@ func (b Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 		return j.result, err
 	}
 	for searched := j.result.Next - 1; ; {
-		if searched, err = j.step(ctx, searched); err != nil {
+		if searched, err = j.findAndEraseNext(ctx, searched); err != nil {
 			return j.result, err
 		}
-		if err := j.report(ctx); j.result.Finished() {
+		if err := j.reportProgress(ctx); j.result.Finished() {
 			return j.result, nil
 		} else if err != nil {
 			return j.result, err
@@ -130,53 +130,53 @@ func (b Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 	}
 }
 
-// report calls the Progress callback. It returns an error if the broker is shutting down.
-func (j *eraseJob) report(ctx context.Context) error {
+// reportProgress calls the Progress callback. It returns an error if the broker is shutting down.
+func (j *eraseJob) reportProgress(ctx context.Context) error {
 	if j.Progress != nil {
 		j.Progress(j.result)
 	}
 	return j.env.Pause(ctx, 0)
 }
 
-// eraseJob is a running erasure. It finds a batch of messages, an eraseSurvey finds their related events, an
+// eraseJob is a running erasure. It finds a batch of messages, an eraseEventSearch finds their related events, an
 // erasurePage erases some of them in one transaction, and finish reports what could not be erased. Package erasure
 // decides which events contain data from the messages.
 type eraseJob struct {
 	*EraseRequest
-	env       *core.Env
-	selection erasure.Selection
-	scope     []eventstore.ChannelID // the channel IDs for EraseRequest.Channel; nil: all channels
-	result    Erasure
+	env        *core.Env
+	selection  erasure.Selection
+	channelIDs []eventstore.ChannelID // the channel IDs for EraseRequest.Channel; nil: all channels
+	result     Erasure
 
-	origins          []eventstore.MessageID // messages found but not yet erased; they may no longer be in the log
-	pageSize         int
-	counted          map[eventstore.MessageID]bool // messages that a dry run has already counted
-	archiveRequestID int64                         // the id in leat.archive_erasures; 0: there is none
-	effects          effectList
-	archived         archivedMessages
-	residues         []erasure.Residue // with channel IDs in place of names
+	pendingMessageIDs []eventstore.MessageID // messages found but not yet erased; they may no longer be in the log
+	pageSize          int
+	countedInDryRun   map[eventstore.MessageID]bool // messages that a dry run has already counted
+	archiveRequestID  int64                         // the id in leat.archive_erasures; 0: there is none
+	causedMessages    causedMessageSet
+	archived          archivedMessages
+	residues          []erasure.Residue // with channel IDs in place of names
 	eraseFindings
 }
 
 func newEraseJob(env *core.Env, req *EraseRequest) *eraseJob {
 	return &eraseJob{
-		EraseRequest: req, env: env, result: Erasure{Next: max(req.From, 1)}, pageSize: initialErasePageSize, counted: map[eventstore.MessageID]bool{},
+		EraseRequest: req, env: env, result: Erasure{Next: max(req.From, 1)}, pageSize: initialErasePageSize, countedInDryRun: map[eventstore.MessageID]bool{},
 		selection: erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
 	}
 }
 
-const eraseScopeSQL = `-- commands.eraseScope
+const channelIDsByNameSQL = `-- commands.eraseScope
 select array_agg(c.id) from leat.channels c where c.name = $1`
 
 func (j *eraseJob) begin(ctx context.Context) error {
-	err := stmt.Run(ctx, j.env.Pool, stmt.OneRow(lastEventSQL, nil, &j.result.End), stmt.OneRow(eraseScopeSQL, []any{j.Channel}, &j.scope))
+	err := stmt.Run(ctx, j.env.Pool, stmt.OneRow(lastEventSQL, nil, &j.result.End), stmt.OneRow(channelIDsByNameSQL, []any{j.Channel}, &j.channelIDs))
 	if err != nil {
 		return err
 	}
-	for _, id := range j.scope { // select by name as well as ID, because logged configurations use channel names
-		j.selection.Channels = append(j.selection.Channels, subjectName(id), j.Channel)
+	for _, id := range j.channelIDs { // select by name as well as ID, because logged configurations use channel names
+		j.selection.Channels = append(j.selection.Channels, formatChannelID(id), j.Channel)
 	}
-	if err := j.resolveResidues(ctx); err != nil {
+	if err := j.resolveResidueChannels(ctx); err != nil {
 		return err
 	}
 	if j.IDs == nil { // wait for open transactions, or the search could miss messages that commit late
@@ -184,15 +184,15 @@ func (j *eraseJob) begin(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := j.sortArchived(ctx); err != nil || j.DryRun {
+	if err := j.loadArchivedMessages(ctx); err != nil || j.DryRun {
 		return err
 	}
 	return eventstore.New(j.env.Pool).PrepareErasure(ctx)
 }
 
-// step continues the search after a position, and returns the position reached. It erases messages in batches, because
+// findAndEraseNext continues the search after a position, and returns the position reached. It erases messages in batches, because
 // each batch has to search the rest of the log for their copies and failures.
-func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searched eventstore.Position, err error) {
+func (j *eraseJob) findAndEraseNext(ctx context.Context, after eventstore.Position) (searched eventstore.Position, err error) {
 	var (
 		headers pgtype.Text
 		origins []eventstore.MessageID
@@ -200,19 +200,19 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 	if j.selection.Headers != nil {
 		headers = pgtype.Text{String: jsonOf(j.selection.Headers), Valid: true}
 	}
-	args := []any{j.IDs, pgtype.Text{String: j.Channel, Valid: j.Channel != ""}, j.RoutingKey, headers, after, j.result.End, eraseBatch - len(j.origins)}
+	args := []any{j.IDs, pgtype.Text{String: j.Channel, Valid: j.Channel != ""}, j.RoutingKey, headers, after, j.result.End, eraseBatchSize - len(j.pendingMessageIDs)}
 	if err := stmt.QueryRow(ctx, j.env.Pool, findErasableSQL, args, &searched, &origins); err != nil {
 		return after, err
 	}
-	j.origins = append(j.origins, origins...)
+	j.pendingMessageIDs = append(j.pendingMessageIDs, origins...)
 	if err := j.addArchived(ctx); err != nil {
 		return after, err
 	}
 	last := searched >= j.result.End
-	if !last && len(j.origins) > 0 && len(j.origins) < eraseBatch/2 {
+	if !last && len(j.pendingMessageIDs) > 0 && len(j.pendingMessageIDs) < eraseBatchSize/2 {
 		return searched, nil
 	}
-	if last || len(j.origins) > 0 {
+	if last || len(j.pendingMessageIDs) > 0 {
 		if err := j.eraseFound(ctx, last); err != nil {
 			return after, err
 		}
@@ -227,47 +227,47 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 			return after, err
 		}
 	}
-	j.origins, j.result.Next = nil, searched+1
+	j.pendingMessageIDs, j.result.Next = nil, searched+1
 	return searched, nil
 }
 
 // eraseFound erases the messages found so far, along with their corrected versions and any partial copies made by
 // forking a stream. A dry run only counts them.
 func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
-	s, err := j.survey(ctx, j.origins, last)
+	s, err := j.findRelatedEvents(ctx, j.pendingMessageIDs, last)
 	if err != nil {
 		return err
 	}
-	erased, err := j.followEffects(ctx, s)
+	erased, err := j.collectCausedMessages(ctx, s)
 	if err != nil {
 		return err
 	}
-	if j.countLost(s); j.DryRun {
-		maps.Copy(j.counted, erased)
-		j.result.Messages = int64(len(j.counted))
+	if j.countArchivedOnly(s); j.DryRun {
+		maps.Copy(j.countedInDryRun, erased)
+		j.result.Messages = int64(len(j.countedInDryRun))
 		return nil
 	}
-	if err := j.queueForArchive(ctx, s.origins); err != nil {
+	if err := j.enqueueArchiveErasure(ctx, s.originalMessageIDs); err != nil {
 		return err
 	}
 	for more := true; more; {
-		n := s.pageOf(j.pageSize)
+		n := s.nextPageLength(j.pageSize)
 		switch err := j.erasePage(ctx, s, n); {
-		case errors.Is(err, errNewRelative):
-			if s, err = j.survey(ctx, s.origins, last); err != nil {
+		case errors.Is(err, errNewCorrectionOrFork):
+			if s, err = j.findRelatedEvents(ctx, s.originalMessageIDs, last); err != nil {
 				return err
 			}
 		case err != nil:
 			return err
 		default:
-			s.origins, s.producerEvents, more = s.origins[n:], nil, n < len(s.origins)
+			s.originalMessageIDs, s.producerEvents, more = s.originalMessageIDs[n:], nil, n < len(s.originalMessageIDs)
 		}
 	}
 	return nil
 }
 
 // erasePage erases the next n messages of a batch. It retries while another transaction has locked some of them.
-func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
+func (j *eraseJob) erasePage(ctx context.Context, s *eraseEventSearch, n int) error {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		p := newErasurePage(s, n, time.Since(begin))
 		err := eventstore.FromPg(pgx.BeginFunc(ctx, j.env.Pool, func(tx pgx.Tx) error { return p.erase(ctx, tx) }))
@@ -279,25 +279,25 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 			j.pageSize = nextPageSize(j.pageSize, n, time.Since(p.blockingSince))
 			j.result.Messages += p.erased
 			j.addPage(p)
-			return j.report(ctx)
+			return j.reportProgress(ctx)
 		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > eraseTimeout:
 			return err
 		}
-		if err := cmp.Or(j.report(ctx), j.env.Pause(ctx, wait)); err != nil {
+		if err := cmp.Or(j.reportProgress(ctx), j.env.Pause(ctx, wait)); err != nil {
 			return err
 		}
 		wait = core.BusyBackoff.Next(wait)
 	}
 }
 
-// nextPageSize returns the page size that should hold locks for eraseLockTarget, given how long a page of n messages held
+// nextPageSize returns the page size that should hold locks for targetEraseLockTime, given how long a page of n messages held
 // them.
 func nextPageSize(size, n int, held time.Duration) int {
-	fitting := int(int64(n) * int64(eraseLockTarget) / max(int64(held), 1))
-	if held <= eraseLockTarget { // fast enough: never shrink, as a partial page gives a poor estimate
-		return min(max(size, min(fitting, 4*n)), eraseBatch)
+	fitting := int(int64(n) * int64(targetEraseLockTime) / max(int64(held), 1))
+	if held <= targetEraseLockTime { // fast enough: never shrink, as a partial page gives a poor estimate
+		return min(max(size, min(fitting, 4*n)), eraseBatchSize)
 	}
-	return max(min(size, fitting), minErasePage)
+	return max(min(size, fitting), minErasePageSize)
 }
 
 // check validates the request, and normalizes WithoutKey to an empty RoutingKey.

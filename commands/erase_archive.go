@@ -18,44 +18,44 @@ type ArchivedMessage struct {
 
 // archivedMessages tracks a job's progress through EraseRequest.Archived.
 type archivedMessages struct {
-	remaining []eventstore.MessageID          // messages not yet added to a batch
-	unseen    map[eventstore.MessageID]bool   // messages to erase that have not been counted as missing from the log
-	effects   map[eventstore.MessageID]string // the channel of each message that the selected ones caused
+	remaining             []eventstore.MessageID          // messages not yet added to a batch
+	uncountedIDs          map[eventstore.MessageID]bool   // messages to erase that have not been counted as missing from the log
+	causedMessageChannels map[eventstore.MessageID]string // the channel of each message that the selected ones caused
 }
 
-func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
+func (j *eraseJob) loadArchivedMessages(ctx context.Context) (err error) {
 	found := j.Archived
-	if found == nil && j.FindArchived != nil && j.From <= j.result.End && (j.Channel == "" || j.scope != nil) {
-		if found, j.effects.truncated, err = j.FindArchived(ctx); err != nil {
+	if found == nil && j.FindArchived != nil && j.From <= j.result.End && (j.Channel == "" || j.channelIDs != nil) {
+		if found, j.causedMessages.truncated, err = j.FindArchived(ctx); err != nil {
 			return err
 		}
 	}
 	a := &j.archived
-	a.unseen, a.effects = map[eventstore.MessageID]bool{}, map[eventstore.MessageID]string{}
+	a.uncountedIDs, a.causedMessageChannels = map[eventstore.MessageID]bool{}, map[eventstore.MessageID]string{}
 	for _, m := range found {
 		if m.Effect && (j.DryRun || j.WithEffects) {
-			a.effects[m.MessageID] = m.Channel
+			a.causedMessageChannels[m.MessageID] = m.Channel
 		}
 		if !m.Effect || j.WithEffects {
-			a.remaining, a.unseen[m.MessageID] = append(a.remaining, m.MessageID), true
+			a.remaining, a.uncountedIDs[m.MessageID] = append(a.remaining, m.MessageID), true
 		}
 	}
 	return nil
 }
 
-// resolveResidues finds the channels of the request's residues.
-func (j *eraseJob) resolveResidues(ctx context.Context) error {
+// resolveResidueChannels finds the channels of the request's residues.
+func (j *eraseJob) resolveResidueChannels(ctx context.Context) error {
 	channels := map[string][]eventstore.ChannelID{}
 	for _, r := range j.Residues {
 		ids, known := channels[r.Channel]
 		if !known {
-			if err := stmt.QueryRow(ctx, j.env.Pool, eraseScopeSQL, []any{r.Channel}, &ids); err != nil {
+			if err := stmt.QueryRow(ctx, j.env.Pool, channelIDsByNameSQL, []any{r.Channel}, &ids); err != nil {
 				return err
 			}
 			channels[r.Channel] = ids
 		}
 		for _, id := range ids {
-			r.Channel = subjectName(id)
+			r.Channel = formatChannelID(id)
 			j.residues = append(j.residues, r)
 		}
 	}
@@ -64,38 +64,38 @@ func (j *eraseJob) resolveResidues(ctx context.Context) error {
 
 // addArchived adds the archived messages to the current batch, and erases each batch as it fills.
 func (j *eraseJob) addArchived(ctx context.Context) error {
-	for ids := range slices.Chunk(j.archived.remaining, eraseBatch) {
-		if len(j.origins) >= eraseBatch {
+	for ids := range slices.Chunk(j.archived.remaining, eraseBatchSize) {
+		if len(j.pendingMessageIDs) >= eraseBatchSize {
 			if err := j.eraseFound(ctx, false); err != nil {
 				return err
 			}
-			j.origins = nil
+			j.pendingMessageIDs = nil
 		}
 		var origins []eventstore.MessageID
 		if err := stmt.QueryRow(ctx, j.env.Pool, findErasableSQL, []any{ids, nil, nil, nil, 0, j.result.End, nil}, nil, &origins); err != nil {
 			return err
 		}
-		j.origins = union(j.origins, origins)
+		j.pendingMessageIDs = union(j.pendingMessageIDs, origins)
 	}
 	j.archived.remaining = nil
 	return nil
 }
 
-// countLost counts the batch's archived messages that are no longer in the log.
-func (j *eraseJob) countLost(s *eraseSurvey) {
+// countArchivedOnly counts the batch's archived messages that are no longer in the log.
+func (j *eraseJob) countArchivedOnly(s *eraseEventSearch) {
 	_, _, dropped := s.messages()
 	for _, id := range dropped {
-		if j.archived.unseen[id] {
+		if j.archived.uncountedIDs[id] {
 			j.result.Archived++
-			delete(j.archived.unseen, id)
+			delete(j.archived.uncountedIDs, id)
 		}
 	}
 }
 
-// queueErasureSQL queues an erasure for the archiver, which waits for it to finish in the log, but takes over if it was
+// enqueueArchiveErasureSQL queues an erasure for the archiver, which waits for it to finish in the log, but takes over if it was
 // interrupted. The archiver may mistake a slow erasure for an interrupted one and delete its row, so each call gives
 // the row a new id, or reinserts it.
-const queueErasureSQL = `-- commands.queueErasure
+const enqueueArchiveErasureSQL = `-- commands.queueErasure
 with early as (select array(select m.id from unnest($7::bigint[]) m (id), leat.log_begin b where m.id < b.first_position) as ids),
 renewed as (
     update leat.archive_erasures x
@@ -111,10 +111,10 @@ queued as (
 )
 select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
 
-// queueForArchive queues the erasure for the broker that archives the log, if there is one. It runs after validation,
+// enqueueArchiveErasure queues the erasure for the broker that archives the log, if there is one. It runs after validation,
 // and records each batch's message IDs before the batch is erased. After that, the IDs are the only way to find related
 // messages that exist only in the archive: corrections, forked copies, and messages caused by the erased ones.
-func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.MessageID) error {
+func (j *eraseJob) enqueueArchiveErasure(ctx context.Context, batch []eventstore.MessageID) error {
 	// A request that starts beyond the log's end matches nothing, so do not queue it: the archiver would search from
 	// the beginning.
 	if j.LogOnly || j.From > j.result.End {
@@ -125,29 +125,29 @@ func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.Messa
 		selection["Headers"] = j.Headers
 	}
 	args := []any{jsonOf(selection), j.result.End, j.Actor, j.selection.Conceal(j.Reason), eraseTimeout, j.archiveRequestID, batch}
-	return stmt.QueryRow(ctx, j.env.Pool, queueErasureSQL, args, &j.archiveRequestID)
+	return stmt.QueryRow(ctx, j.env.Pool, enqueueArchiveErasureSQL, args, &j.archiveRequestID)
 }
 
-// releaseErasureSQL makes the queued erasure $1 due now, so that the archiver can start it. It does the same for
+// startArchiveErasureSQL makes the queued erasure $1 due now, so that the archiver can start it. It does the same for
 // earlier, interrupted attempts at that erasure, and returns the archive's location.
-const releaseErasureSQL = `-- commands.releaseErasure
+const startArchiveErasureSQL = `-- commands.releaseErasure
 with released as (
     update leat.archive_erasures x set due_at = clock_timestamp()
     where x.id <= $1 and x.selection::text = (select own.selection::text from leat.archive_erasures own where own.id = $1)
 )
 select coalesce((select a.location from leat.archiver a), '')`
 
-// handToArchive lets the archiver start the queued erasure, and notes that in the list of places that may still hold
+// startArchiveErasure lets the archiver start the queued erasure, and notes that in the list of places that may still hold
 // the data.
-func (j *eraseJob) handToArchive(ctx context.Context, places []Remnant) ([]Remnant, error) {
+func (j *eraseJob) startArchiveErasure(ctx context.Context, places []Remnant) ([]Remnant, error) {
 	var location string
 	if j.archiveRequestID == 0 {
 		return places, nil
 	}
-	if err := j.queueForArchive(ctx, nil); err != nil {
+	if err := j.enqueueArchiveErasure(ctx, nil); err != nil {
 		return places, err
 	}
-	if err := stmt.QueryRow(ctx, j.env.Pool, releaseErasureSQL, []any{j.archiveRequestID}, &location); err != nil || location == "" {
+	if err := stmt.QueryRow(ctx, j.env.Pool, startArchiveErasureSQL, []any{j.archiveRequestID}, &location); err != nil || location == "" {
 		return places, err
 	}
 	places = slices.DeleteFunc(places, func(r Remnant) bool { return r.Kind == "archive" })

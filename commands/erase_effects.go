@@ -24,61 +24,61 @@ type ErasureEffect struct {
 
 // Limits on the effects (messages caused by the erased ones) per batch, because they are held in memory.
 const (
-	listedEffects  = 1000
-	countedEffects = 10_000 // limit for a dry run that only counts caused messages (no WithEffects)
-	erasedEffects  = 500_000
+	maxListedEffects  = 1000
+	maxCountedEffects = 10_000 // limit for a dry run that only counts caused messages (no WithEffects)
+	maxErasedEffects  = 500_000
 )
 
-// effectList collects the messages caused by those that an erasure selects, across all its batches.
-type effectList struct {
+// causedMessageSet collects the messages caused by those that an erasure selects, across all its batches.
+type causedMessageSet struct {
 	channels  map[eventstore.MessageID]eventstore.ChannelID
 	truncated bool
 }
 
-// followEffects extends an erasure batch with its effects, meaning the messages caused by those in the batch. It does
+// collectCausedMessages extends an erasure batch with its effects, meaning the messages caused by those in the batch. It does
 // so only for a dry run or if WithEffects is set. It returns the messages that the request erases.
-func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased map[eventstore.MessageID]bool, err error) {
+func (j *eraseJob) collectCausedMessages(ctx context.Context, s *eraseEventSearch) (erased map[eventstore.MessageID]bool, err error) {
 	if j.FindEffects == nil || !j.DryRun && !j.WithEffects {
-		return s.intact, nil
+		return s.hasPayload, nil
 	}
-	if j.effects.channels == nil {
-		j.effects.channels = map[eventstore.MessageID]eventstore.ChannelID{}
+	if j.causedMessages.channels == nil {
+		j.causedMessages.channels = map[eventstore.MessageID]eventstore.ChannelID{}
 	}
-	selected := maps.Clone(s.intact)
-	if !j.WithEffects && s.isLastBatch && len(j.archived.effects) > 0 { // a causal chain may pass through archived messages and back into the log
-		if err := s.searchAdded(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
+	selected := maps.Clone(s.hasPayload)
+	if !j.WithEffects && s.isLastBatch && len(j.archived.causedMessageChannels) > 0 { // a causal chain may pass through archived messages and back into the log
+		if err := s.searchAdded(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.causedMessageChannels))...)); err != nil {
 			return nil, err
 		}
 	}
 	switch {
 	case j.WithEffects:
-		err = s.addEffects(ctx, erasedEffects)
-	case !j.effects.truncated:
-		err = s.addEffects(ctx, countedEffects)
+		err = s.addCausedMessages(ctx, maxErasedEffects)
+	case !j.causedMessages.truncated:
+		err = s.addCausedMessages(ctx, maxCountedEffects)
 	}
 	if !j.WithEffects && (errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || errors.Is(err, &eventstore.Error{Code: eventstore.BatchTooLarge})) {
-		j.effects.truncated, err = true, nil
+		j.causedMessages.truncated, err = true, nil
 	}
 	for _, m := range s.subject.Messages() {
-		_, archived := j.archived.effects[m.ID]
+		_, archived := j.archived.causedMessageChannels[m.ID]
 		switch {
-		case archived && !s.intact[m.ID]: // already erased in the log
-			delete(j.archived.effects, m.ID)
+		case archived && !s.hasPayload[m.ID]: // already erased in the log
+			delete(j.archived.causedMessageChannels, m.ID)
 		case selected[m.ID] && !archived:
-			delete(j.effects.channels, m.ID) // directly selected, so no longer count it as caused by another erased message
-		case s.intact[m.ID] && !j.counted[m.ID]:
-			j.effects.channels[m.ID] = subjectChannel(m.Channel)
+			delete(j.causedMessages.channels, m.ID) // directly selected, so no longer count it as caused by another erased message
+		case s.hasPayload[m.ID] && !j.countedInDryRun[m.ID]:
+			j.causedMessages.channels[m.ID] = parseChannelID(m.Channel)
 		}
 	}
 	if j.WithEffects {
-		return s.intact, err
+		return s.hasPayload, err
 	}
 	return selected, err
 }
 
-// addEffects extends the erasure batch with all messages that its messages caused, directly or indirectly. If their
+// addCausedMessages extends the erasure batch with all messages that its messages caused, directly or indirectly. If their
 // number exceeds the given limit, it adds only some and returns an error.
-func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
+func (s *eraseEventSearch) addCausedMessages(ctx context.Context, room int) error {
 	asked := map[eventstore.MessageID]bool{}
 	for {
 		var added []eventstore.MessageID
@@ -109,13 +109,13 @@ func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
 }
 
 func (j *eraseJob) listEffects(ctx context.Context) (*ErasureEffects, error) {
-	ids := union(slices.Collect(maps.Keys(j.effects.channels)), slices.Collect(maps.Keys(j.archived.effects)))
-	list := &ErasureEffects{Count: int64(len(ids)), Complete: !j.effects.truncated}
-	for _, id := range ids[:min(len(ids), listedEffects)] {
-		name, archived := j.archived.effects[id]
+	ids := union(slices.Collect(maps.Keys(j.causedMessages.channels)), slices.Collect(maps.Keys(j.archived.causedMessageChannels)))
+	list := &ErasureEffects{Count: int64(len(ids)), Complete: !j.causedMessages.truncated}
+	for _, id := range ids[:min(len(ids), maxListedEffects)] {
+		name, archived := j.archived.causedMessageChannels[id]
 		if !archived {
 			var err error
-			if name, err = j.env.Channels.NameOf(ctx, j.env.Pool, j.effects.channels[id]); err != nil {
+			if name, err = j.env.Channels.NameOf(ctx, j.env.Pool, j.causedMessages.channels[id]); err != nil {
 				return nil, err
 			}
 		}

@@ -23,24 +23,24 @@ import (
 // in the network behind a slow one would make the database look dead (pgsession.Survive).
 type erasurePage struct {
 	eraseReader
-	survey  *eraseSurvey
-	tx      pgx.Tx
-	maxWait time.Duration // lock timeout, because publishers queue up behind this transaction
+	eventSearch *eraseEventSearch
+	tx          pgx.Tx
+	lockTimeout time.Duration // lock timeout, because publishers queue up behind this transaction
 
 	expectedEdits []eventstore.Position // events that this erasure transaction will probably edit
 	redaction     *eventstore.Redaction
 
-	blockingSince  time.Time // when the transaction began to block publishers; zero if it only purged queues
-	plan           erasure.Plan
-	unsalted       bool // an older release sealed these messages into the log with unsalted hashes
-	erased, purged int64
+	blockingSince     time.Time // when the transaction began to block publishers; zero if it only purged queues
+	plan              erasure.Plan
+	hasUnsaltedHashes bool // an older release sealed these messages into the log with unsalted hashes
+	erased, purged    int64
 }
 
 // newErasurePage prepares a transaction that erases the next n messages of a batch. Its lock timeout grows with the
 // time already spent on failed attempts (tried).
-func newErasurePage(s *eraseSurvey, n int, tried time.Duration) *erasurePage {
-	p := &erasurePage{eraseReader: s.job.newReader(nil, s.isLastBatch && n == len(s.origins)), survey: s, maxWait: min(eraseLockTarget+tried/20, 3*eraseLockTarget)}
-	p.subject.Add(s.origins[:n]...)
+func newErasurePage(s *eraseEventSearch, n int, tried time.Duration) *erasurePage {
+	p := &erasurePage{eraseReader: s.job.newReader(nil, s.isLastBatch && n == len(s.originalMessageIDs)), eventSearch: s, lockTimeout: min(targetEraseLockTime+tried/20, 3*targetEraseLockTime)}
+	p.subject.Add(s.originalMessageIDs[:n]...)
 	for i := range s.producerEvents {
 		p.subject.Blame(&s.producerEvents[i])
 	}
@@ -59,7 +59,7 @@ select leat_core.settled_position(), set_config('jit', 'off', true), set_config(
 	isQueuedSQL = `-- commands.isQueued
 select leat_core.is_queued($1)`
 
-	limitWaitsSQL = `-- commands.limitWaits
+	setLockTimeoutSQL = `-- commands.limitWaits
 select set_config('lock_timeout', $1::bigint::text, true)`
 
 	purgeErasedSQL = `-- commands.purgeErased
@@ -68,13 +68,13 @@ select leat_core.purge_erased($1, nullif($2, ''))`
 	eraseInCheckpointSQL = `-- commands.eraseInCheckpoint
 select leat_core.erase_in_checkpoint($1)`
 
-	holdForErasureSQL = `-- commands.holdForErasure
+	blockPublishersSQL = `-- commands.holdForErasure
 select leat_core.hold_for_erasure($1, $2, array(
     select c.id from leat.channels c where c.id = any ($3) and c.versioned union select unnest($4::integer[])))`
 )
 
-// errNewRelative means that the search for related events has to be repeated.
-var errNewRelative = errors.New("a message was corrected or forked during its erasure")
+// errNewCorrectionOrFork means that the search for related events has to be repeated.
+var errNewCorrectionOrFork = errors.New("a message was corrected or forked during its erasure")
 
 // erase performs one of two steps. If any of the messages are still in a queue, it only purges them, so that they get
 // no further events. Otherwise it erases them from the log. All slow work is done before taking the locks that block
@@ -91,15 +91,15 @@ func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	if queued {
-		return p.run(ctx, stmt.NoRow(limitWaitsSQL, p.maxWait.Milliseconds()), stmt.OneRow(purgeErasedSQL, []any{origins, p.job.Actor}, &p.purged))
+		return p.run(ctx, stmt.NoRow(setLockTimeoutSQL, p.lockTimeout.Milliseconds()), stmt.OneRow(purgeErasedSQL, []any{origins, p.job.Actor}, &p.purged))
 	}
-	if err := p.load(ctx); err != nil {
+	if err := p.loadEvents(ctx); err != nil {
 		return err
 	}
 	if p.redaction, err = eventstore.BeginRedaction(ctx, tx, p.expectedEdits); err != nil {
 		return err
 	}
-	keys, err := p.keys(ctx)
+	keys, err := p.routingKeysToErase(ctx)
 	if err != nil {
 		return err
 	}
@@ -107,8 +107,8 @@ func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 	if err := p.run(ctx, stmt.NoRow(eraseInCheckpointSQL, ids)); err != nil {
 		return err
 	}
-	failures := async.ErasedFailures{Events: p.subject.Failures(), Dropped: dropped, RoutingKey: p.selectedKey(), Channels: p.job.scope}
-	return failures.Recount(ctx, tx, func() error { return p.eraseHeld(ctx, keys, settled) })
+	failures := async.ErasedFailures{Events: p.subject.Failures(), Dropped: dropped, RoutingKey: p.selectedKey(), Channels: p.job.channelIDs}
+	return failures.Recount(ctx, tx, func() error { return p.lockAndErase(ctx, keys, settled) })
 }
 
 func (p *erasurePage) run(ctx context.Context, statements ...stmt.Statement) error {
@@ -120,8 +120,8 @@ func (p *erasurePage) run(ctx context.Context, statements ...stmt.Statement) err
 	return nil
 }
 
-// load rereads the events that the initial search (eraseSurvey) found for this page, and reads those appended since.
-func (p *erasurePage) load(ctx context.Context) error {
+// loadEvents rereads the events that the initial search (eraseEventSearch) found for this page, and reads those appended since.
+func (p *erasurePage) loadEvents(ctx context.Context) error {
 	read := func(events []wire.Event, wanted func(*wire.Event) bool) error {
 		var positions []eventstore.Position
 		for i := range events {
@@ -135,64 +135,64 @@ func (p *erasurePage) load(ctx context.Context) error {
 		if positions == nil {
 			return nil
 		}
-		return p.read(ctx, p.learn, `unnest($1::bigint[])`, positions)
+		return p.read(ctx, p.addEventToSubject, `unnest($1::bigint[])`, positions)
 	}
-	if err := read(p.survey.arrivals, func(*wire.Event) bool { return true }); err != nil {
+	if err := read(p.eventSearch.publishAndCopyEvents, func(*wire.Event) bool { return true }); err != nil {
 		return err
 	}
 	keys := p.subject.Keys()
-	err := read(p.survey.relatedEvents, func(e *wire.Event) bool {
+	err := read(p.eventSearch.relatedEvents, func(e *wire.Event) bool {
 		if e.RoutingKey != nil && !strings.HasPrefix(e.Kind, "message.") {
 			k := erasure.Key{Channel: e.Channel, Name: *e.RoutingKey}
 			return keys[k] || p.selection.SelectsKey(k)
 		}
-		return e.Kind != string(eventstore.ProducerAdvanced) || p.survey.producerEvents != nil || p.job.residues != nil
+		return e.Kind != string(eventstore.ProducerAdvanced) || p.eventSearch.producerEvents != nil || p.job.residues != nil
 	})
 	if err != nil {
 		return err
 	}
 	// Read the delivery events. All events written by one leasing query record the same routing key, and by now the
 	// erasure knows which queries delivered its messages, so it can recognize their other events.
-	if err := read(p.survey.relatedEvents, isDelivery); err != nil {
+	if err := read(p.eventSearch.relatedEvents, isDelivery); err != nil {
 		return err
 	}
-	if err := p.catchUp(ctx, p.survey.searchedTo); err != nil {
+	if err := p.readEventsAfter(ctx, p.eventSearch.searchedTo); err != nil {
 		return err
 	}
-	relatives, err := p.relatives(ctx) // the erasure lock prevents new stream forks from here on
-	if slices.ContainsFunc(relatives, func(id eventstore.MessageID) bool { return !p.survey.subject.Has(id) }) {
-		return errNewRelative
+	relatives, err := p.correctionsAndForks(ctx) // the erasure lock prevents new stream forks from here on
+	if slices.ContainsFunc(relatives, func(id eventstore.MessageID) bool { return !p.eventSearch.subject.Has(id) }) {
+		return errNewCorrectionOrFork
 	}
 	return err
 }
 
-// catchUp reads the events about the messages being erased that were appended after the given position.
-func (p *erasurePage) catchUp(ctx context.Context, after eventstore.Position) error {
+// readEventsAfter reads the events about the messages being erased that were appended after the given position.
+func (p *erasurePage) readEventsAfter(ctx context.Context, after eventstore.Position) error {
 	w := logWindow{after + 1, math.MaxInt64}
-	if err := p.readArrivals(ctx, p.learn, p.subject.Origins(), w); err != nil {
+	if err := p.readPublishesAndCopies(ctx, p.addEventToSubject, p.subject.Origins(), w); err != nil {
 		return err
 	}
-	return p.relatedEventsReader()(ctx, p.learn, w)
+	return p.relatedEventsReader()(ctx, p.addEventToSubject, w)
 }
 
-// eraseHeld takes the locks that block publishers, reads the events appended after a position, and applies the edits.
-func (p *erasurePage) eraseHeld(ctx context.Context, keys []erasedKey, settled eventstore.Position) error {
+// lockAndErase takes the locks that block publishers, reads the events appended after a position, and applies the edits.
+func (p *erasurePage) lockAndErase(ctx context.Context, keys []erasedKey, settled eventstore.Position) error {
 	var keyed []eventstore.ChannelID
 	for _, k := range keys {
-		keyed = append(keyed, subjectChannel(k.Channel))
+		keyed = append(keyed, parseChannelID(k.Channel))
 	}
 	produced, _ := keyColumns(p.subject.Producers())
 	known := len(p.subject.Messages())
 	p.blockingSince = time.Now()
-	err := p.run(ctx, stmt.NoRow(limitWaitsSQL, p.maxWait.Milliseconds()),
-		stmt.NoRow(holdForErasureSQL, p.subject.HasSchedules(), p.subject.Origins(), keyed, produced))
+	err := p.run(ctx, stmt.NoRow(setLockTimeoutSQL, p.lockTimeout.Milliseconds()),
+		stmt.NoRow(blockPublishersSQL, p.subject.HasSchedules(), p.subject.Origins(), keyed, produced))
 	if err != nil {
 		return err
 	}
-	if err := p.forgetKeys(ctx, keys); err != nil {
+	if err := p.removeRoutingKeys(ctx, keys); err != nil {
 		return err
 	}
-	if err := p.catchUp(ctx, settled); err != nil {
+	if err := p.readEventsAfter(ctx, settled); err != nil {
 		return err
 	}
 	if len(p.subject.Messages()) > known {
@@ -201,7 +201,7 @@ func (p *erasurePage) eraseHeld(ctx context.Context, keys []erasedKey, settled e
 	if err := p.makePlan(ctx); err != nil {
 		return err
 	}
-	return p.edit(ctx)
+	return p.applyEdits(ctx)
 }
 
 // erasedKey is a routing key that may have to be removed from its channel's state; see projections/erase_versions.sql.
@@ -220,20 +220,20 @@ select array_agg(c.id) from leat.channels c where c.deleted_at is null and (c.mo
 select k.channel_id::text, k.routing_key from leat_core.keys_in_history($1::text::jsonb, $2::text::jsonb) k`
 )
 
-func (p *erasurePage) keys(ctx context.Context) ([]erasedKey, error) {
+func (p *erasurePage) routingKeysToErase(ctx context.Context) ([]erasedKey, error) {
 	keys := p.subject.Keys()
 	if key := p.selectedKey(); key != nil {
 		var channels []eventstore.ChannelID
-		if err := stmt.QueryRow(ctx, p.tx, keyedChannelsSQL, []any{p.job.scope}, &channels); err != nil {
+		if err := stmt.QueryRow(ctx, p.tx, keyedChannelsSQL, []any{p.job.channelIDs}, &channels); err != nil {
 			return nil, err
 		}
 		for _, id := range channels {
-			keys[erasure.Key{Channel: subjectName(id), Name: *key}] = true
+			keys[erasure.Key{Channel: formatChannelID(id), Name: *key}] = true
 		}
 	}
 	all, needed := []erasedKey{}, p.subject.SealedKeys()
 	for k := range keys {
-		all = append(all, erasedKey{Key: k, Selected: p.selection.SelectsKey(k) || p.job.residues != nil, Erased: p.survey.perKey[k]})
+		all = append(all, erasedKey{Key: k, Selected: p.selection.SelectsKey(k) || p.job.residues != nil, Erased: p.eventSearch.messageCountByKey[k]})
 	}
 	var k erasure.Key
 	rows, _ := p.tx.Query(ctx, keysInHistorySQL, jsonOf(all), p.streamMessagesJSON())
@@ -252,14 +252,14 @@ func (p *erasurePage) streamMessagesJSON() string {
 	return jsonOf(append([]*erasure.Message{}, slices.DeleteFunc(p.subject.Messages(), func(m *erasure.Message) bool { return m.Offset < 0 })...))
 }
 
-const forgetKeysSQL = `-- commands.forgetKeys
+const removeRoutingKeysSQL = `-- commands.forgetKeys
 select k.channel_id::text, k.routing_key from leat_core.forget_lanes($1, $2, nullif($5, '')) k
 union all
 select k.channel_id::text, k.routing_key from leat_core.forget_versions($3::text::jsonb, $4::text::jsonb, nullif($5, '')) k`
 
-// forgetKeys removes routing keys from the read models. A key that other messages still need stays, and is marked as
+// removeRoutingKeys removes routing keys from the read models. A key that other messages still need stays, and is marked as
 // kept.
-func (p *erasurePage) forgetKeys(ctx context.Context, keys []erasedKey) error {
+func (p *erasurePage) removeRoutingKeys(ctx context.Context, keys []erasedKey) error {
 	var unsealed []erasure.Key
 	sealed := p.subject.SealedKeys()
 	for _, k := range keys {
@@ -268,7 +268,7 @@ func (p *erasurePage) forgetKeys(ctx context.Context, keys []erasedKey) error {
 		}
 	}
 	channels, names := keyColumns(unsealed)
-	rows, _ := p.tx.Query(ctx, forgetKeysSQL, channels, names, jsonOf(keys), p.streamMessagesJSON(), p.job.Actor)
+	rows, _ := p.tx.Query(ctx, removeRoutingKeysSQL, channels, names, jsonOf(keys), p.streamMessagesJSON(), p.job.Actor)
 	held, err := pgx.CollectRows(rows, pgx.RowToStructByPos[erasure.Key])
 	for _, k := range held {
 		p.subject.Hold(k)
@@ -306,27 +306,27 @@ select leat_core.erase_contents($1, nullif($2, ''), nullif($3, ''), nullif($4::t
 
 	// Records the erasure of messages that retention has dropped, so that the next run of leat archive erases them in
 	// the archive.
-	eraseDroppedSQL = `-- commands.eraseDropped
+	recordArchivedErasureSQL = `-- commands.eraseDropped
 select leat_core.append('message.erased', null, nullif($2, ''), $1, jsonb_strip_nulls(jsonb_build_object('reason', nullif($3, ''), 'archived', true)))
 where cardinality($1::bigint[]) > 0`
 
-	followEditsSQL = `-- commands.followEdits
+	applyEditsToViewsSQL = `-- commands.followEdits
 select leat_core.follow_edits($1, $2, nullif($3::text::jsonb, 'null'))`
 )
 
-// edit changes the log, and then the read models.
-func (p *erasurePage) edit(ctx context.Context) error {
+// applyEdits changes the log, and then the read models.
+func (p *erasurePage) applyEdits(ctx context.Context) error {
 	origins := p.subject.Origins()
 	if err := p.redaction.Add(ctx, p.editedPositions()); err != nil {
 		return err
 	}
-	p.unsalted = slices.ContainsFunc(origins, func(id eventstore.MessageID) bool { return p.redaction.Limited(eventstore.Position(id)) })
+	p.hasUnsaltedHashes = slices.ContainsFunc(origins, func(id eventstore.MessageID) bool { return p.redaction.Limited(eventstore.Position(id)) })
 	actor, reason := p.job.Actor, p.job.selection.Conceal(p.job.Reason)
 	ids, _, dropped := p.messages()
 	err := p.run(ctx,
 		stmt.OneRow(eraseSQL, []any{origins, actor, reason, jsonOf(p.plan.Edits)}, &p.erased),
-		stmt.NoRow(eraseDroppedSQL, dropped, actor, reason),
-		stmt.NoRow(followEditsSQL, ids, p.subject.Failures(), jsonOf(p.plan.Renames)))
+		stmt.NoRow(recordArchivedErasureSQL, dropped, actor, reason),
+		stmt.NoRow(applyEditsToViewsSQL, ids, p.subject.Failures(), jsonOf(p.plan.Renames)))
 	if err != nil {
 		return err
 	}
@@ -345,18 +345,18 @@ func (p *erasurePage) editedPositions() (positions []eventstore.Position) {
 	return slices.Compact(positions)
 }
 
-// subjectName returns the string that identifies a channel to package erasure. It is the channel's ID, because names
+// formatChannelID returns the string that identifies a channel to package erasure. It is the channel's ID, because names
 // can be reused.
-func subjectName(id eventstore.ChannelID) string { return strconv.Itoa(int(id)) }
+func formatChannelID(id eventstore.ChannelID) string { return strconv.Itoa(int(id)) }
 
-func subjectChannel(name string) eventstore.ChannelID {
-	id, _ := strconv.ParseInt(name, 10, 32) // cannot fail: subjectName formatted it
+func parseChannelID(name string) eventstore.ChannelID {
+	id, _ := strconv.ParseInt(name, 10, 32) // cannot fail: formatChannelID formatted it
 	return eventstore.ChannelID(id)
 }
 
 func keyColumns(keys []erasure.Key) (channels []eventstore.ChannelID, names []string) {
 	for _, k := range keys {
-		channels, names = append(channels, subjectChannel(k.Channel)), append(names, k.Name)
+		channels, names = append(channels, parseChannelID(k.Channel)), append(names, k.Name)
 	}
 	return channels, names
 }

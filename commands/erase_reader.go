@@ -47,7 +47,7 @@ func (r *eraseReader) selectedKey() *string {
 func (r *eraseReader) messages() (ids []eventstore.MessageID, channels []eventstore.ChannelID, dropped []eventstore.MessageID) {
 	channels = []eventstore.ChannelID{}
 	for _, m := range r.subject.Messages() {
-		ids, channels = append(ids, m.ID), append(channels, subjectChannel(m.Channel))
+		ids, channels = append(ids, m.ID), append(channels, parseChannelID(m.Channel))
 	}
 	dropped = slices.DeleteFunc(r.subject.Origins(), func(id eventstore.MessageID) bool {
 		_, found := slices.BinarySearch(ids, id)
@@ -64,13 +64,13 @@ func (r *eraseReader) messages() (ids []eventstore.MessageID, channels []eventst
 // irrelevant fields.
 type erasedEvent struct {
 	wire.Event
-	sealed bool // an older release sealed the event with an unsalted hash
-	intact bool // the event still has its payload
+	hasUnsaltedHash bool // an older release sealed the event with an unsalted hash
+	hasPayload      bool // the event still has its payload
 }
 
 type eventVisitor func(*erasedEvent)
 
-func (r *eraseReader) learn(e *erasedEvent) { r.subject.Learn(&e.Event, e.sealed) }
+func (r *eraseReader) addEventToSubject(e *erasedEvent) { r.subject.Learn(&e.Event, e.hasUnsaltedHash) }
 
 // eventsToEraseSQL builds a query for the events at the positions that the given subquery returns. For a copy event
 // with headers, the last column lists the original messages that are already erased.
@@ -99,7 +99,7 @@ func (r *eraseReader) read(ctx context.Context, visit eventVisitor, positions st
 	rows, _ := r.db.Query(ctx, eventsToEraseSQL(positions), args...)
 	_, err := pgx.ForEachRow(rows, []any{
 		&e.Position, &e.At, &e.Kind, &e.Channel, &e.Offset, &e.RoutingKey, &e.ContentType, (*[]byte)(&e.Headers),
-		&e.Messages, &ends, &e.Origins, (*[]byte)(&e.Data), &e.sealed, &e.intact, &erased,
+		&e.Messages, &ends, &e.Origins, (*[]byte)(&e.Data), &e.hasUnsaltedHash, &e.hasPayload, &erased,
 	}, func() error {
 		for pair := range slices.Chunk(ends, 2) {
 			e.Ranges = append(e.Ranges, [2]eventstore.MessageID(pair))
@@ -112,7 +112,7 @@ func (r *eraseReader) read(ctx context.Context, visit eventVisitor, positions st
 	return err
 }
 
-func (r *eraseReader) readArrivals(ctx context.Context, visit eventVisitor, origins []eventstore.MessageID, w logWindow) error {
+func (r *eraseReader) readPublishesAndCopies(ctx context.Context, visit eventVisitor, origins []eventstore.MessageID, w logWindow) error {
 	if len(origins) == 0 || eventstore.Position(slices.Min(origins)) >= w.High {
 		return nil
 	}
@@ -143,23 +143,23 @@ func (r *eraseReader) relatedEventsReader() func(context.Context, eventVisitor, 
 
 func isDelivery(e *wire.Event) bool { return e.Kind == string(eventstore.MessageDelivered) }
 
-const forkRelativesSQL = `-- commands.forkRelatives
+const forkedCopiesSQL = `-- commands.forkRelatives
 select array(select leat_core.fork_relatives($1, $2))`
 
-// relatives returns the messages that share most of their data with those being erased: corrected versions of dead
+// correctionsAndForks returns the messages that share most of their data with those being erased: corrected versions of dead
 // letters, their originals, and the partial copies made when a stream is forked in the middle of a message.
-func (r *eraseReader) relatives(ctx context.Context) (parts []eventstore.MessageID, err error) {
+func (r *eraseReader) correctionsAndForks(ctx context.Context) (parts []eventstore.MessageID, err error) {
 	var (
 		streams []eventstore.ChannelID
 		offsets []int64
 	)
 	for _, m := range r.subject.Messages() {
 		if m.Offset >= 0 {
-			streams, offsets = append(streams, subjectChannel(m.Channel)), append(offsets, m.Offset)
+			streams, offsets = append(streams, parseChannelID(m.Channel)), append(offsets, m.Offset)
 		}
 	}
 	if streams != nil {
-		err = stmt.QueryRow(ctx, r.db, forkRelativesSQL, []any{streams, offsets}, &parts)
+		err = stmt.QueryRow(ctx, r.db, forkedCopiesSQL, []any{streams, offsets}, &parts)
 	}
 	return append(parts, r.subject.Relatives()...), err
 }

@@ -14,20 +14,20 @@ import (
 
 // eraseFindings accumulates what an erasure's transactions have found, for the final report of where data may remain.
 type eraseFindings struct {
-	sealed    []string // names of the fields that old log seals (integrity hashes) retain
-	unsalted  bool
-	schedules []string
-	channels  []eventstore.ChannelID
-	edited    []eventstore.Position
+	fieldsKeptInHashes []string // names of the fields that old log seals (integrity hashes) retain
+	hasUnsaltedHashes  bool
+	schedules          []string
+	channels           []eventstore.ChannelID
+	editedPositions    []eventstore.Position
 }
 
 func (f *eraseFindings) addPage(p *erasurePage) {
 	_, channels, _ := p.messages()
-	f.sealed, f.schedules = union(f.sealed, p.plan.Sealed), union(f.schedules, p.plan.Live)
-	f.channels, f.unsalted = union(f.channels, channels), f.unsalted || p.unsalted
-	f.edited = append(f.edited, p.editedPositions()...)
+	f.fieldsKeptInHashes, f.schedules = union(f.fieldsKeptInHashes, p.plan.Sealed), union(f.schedules, p.plan.Live)
+	f.channels, f.hasUnsaltedHashes = union(f.channels, channels), f.hasUnsaltedHashes || p.hasUnsaltedHashes
+	f.editedPositions = append(f.editedPositions, p.editedPositions()...)
 	if p.job.residues != nil { // a key may have been in a read model alone, whose range begins at 0
-		f.edited = append(f.edited, 0)
+		f.editedPositions = append(f.editedPositions, 0)
 	}
 }
 
@@ -36,17 +36,17 @@ func union[T cmp.Ordered](a, b []T) []T {
 }
 
 const (
-	sampledTablesSQL = `-- commands.sampledTables
+	tablesToAnalyzeSQL = `-- commands.sampledTables
 select s.name, coalesce(s.low, 0), coalesce(s.high, 9223372036854775807) from leat_core.sampled_tables() s order by s.name`
 
-	resampleSQL = `-- commands.resample
+	refreshPlannerStatsSQL = `-- commands.resample
 select leat_core.resample($1)`
 )
 
-// resample refreshes the planner statistics of the read models and of the edited log partitions, because their sampled
+// refreshPlannerStats refreshes the planner statistics of the read models and of the edited log partitions, because their sampled
 // column values may include erased data.
-func (j *eraseJob) resample(ctx context.Context) error {
-	rows, _ := j.env.Pool.Query(ctx, sampledTablesSQL)
+func (j *eraseJob) refreshPlannerStats(ctx context.Context) error {
+	rows, _ := j.env.Pool.Query(ctx, tablesToAnalyzeSQL)
 	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct {
 		Name string
 		logWindow
@@ -54,15 +54,15 @@ func (j *eraseJob) resample(ctx context.Context) error {
 	if err != nil {
 		return eventstore.FromPg(err)
 	}
-	slices.Sort(j.edited)
+	slices.Sort(j.editedPositions)
 	for _, t := range tables {
-		if i, _ := slices.BinarySearch(j.edited, t.Low); i == len(j.edited) || j.edited[i] >= t.High {
+		if i, _ := slices.BinarySearch(j.editedPositions, t.Low); i == len(j.editedPositions) || j.editedPositions[i] >= t.High {
 			continue
 		}
-		if err := stmt.Run(ctx, j.env.Pool, stmt.NoRow(resampleSQL, t.Name)); err != nil {
+		if err := stmt.Run(ctx, j.env.Pool, stmt.NoRow(refreshPlannerStatsSQL, t.Name)); err != nil {
 			return err
 		}
-		_ = j.report(ctx) // ignore shutdown: a retry would not know which tables still need resampling
+		_ = j.reportProgress(ctx) // ignore shutdown: a retry would not know which tables still need resampling
 	}
 	return nil
 }
@@ -110,22 +110,22 @@ where $3 and exists (select from leat.log_begin b, leat_core.next_event(b.first_
 
 // finish refreshes the planner statistics, and reports where erased data may remain.
 func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
-	if err := j.resample(ctx); err != nil {
+	if err := j.refreshPlannerStats(ctx); err != nil {
 		return nil, err
 	}
 	var places []Remnant
-	for _, field := range j.sealed {
+	for _, field := range j.fieldsKeptInHashes {
 		places = append(places, Remnant{"seal", field, fmt.Sprintf("Some %s cannot be erased, because a seal of an earlier release covers them.", field)})
 	}
-	if j.unsalted {
+	if j.hasUnsaltedHashes {
 		places = append(places, Remnant{"seal", "digests", "A seal of an earlier release needs the digests of some payloads and headers, which can confirm a guess of them."})
 	}
 	for _, name := range j.schedules {
 		places = append(places, Remnant{"schedule", name, fmt.Sprintf("Schedule %q still has the message. Delete or change it, and erase again.", name)})
 	}
-	others, err := j.otherPlaces(ctx)
+	others, err := j.findRemainingData(ctx)
 	if err == nil {
-		others, err = j.handToArchive(ctx, others)
+		others, err = j.startArchiveErasure(ctx, others)
 	}
 	if err != nil {
 		return nil, err
@@ -136,7 +136,7 @@ func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
 	})}, nil
 }
 
-func (j *eraseJob) otherPlaces(ctx context.Context) ([]Remnant, error) {
+func (j *eraseJob) findRemainingData(ctx context.Context) ([]Remnant, error) {
 	unnamed := j.IDs == nil && (j.selection.Headers != nil || *j.RoutingKey == "")
 	// If no messages were found, j.channels is nil and all channels are checked: an earlier attempt may have erased
 	// them in any channel.

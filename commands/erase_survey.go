@@ -13,9 +13,9 @@ import (
 	"leat/eventstore/wire"
 )
 
-// eraseSurvey finds the events related to a batch of messages to erase. That may read most of the log, so it runs
+// eraseEventSearch finds the events related to a batch of messages to erase. That may read most of the log, so it runs
 // outside any transaction. Each erasurePage then rereads these events, and searches only newer ones.
-type eraseSurvey struct {
+type eraseEventSearch struct {
 	eraseReader
 	searchedTo  eventstore.Position // the search has covered all events up to this position
 	windows     []logWindow
@@ -23,44 +23,44 @@ type eraseSurvey struct {
 
 	// Messages still to erase. Corrected or forked copies come before their originals, because a retry can find such a
 	// copy only through its original.
-	origins []eventstore.MessageID
-	intact  map[eventstore.MessageID]bool // messages that still have their payloads
-	perKey  map[erasure.Key]int           // number of messages to erase per key
+	originalMessageIDs []eventstore.MessageID
+	hasPayload         map[eventstore.MessageID]bool // messages that still have their payloads
+	messageCountByKey  map[erasure.Key]int           // number of messages to erase per key
 
-	arrivals, relatedEvents []wire.Event // publish and copy events, and other related events; without their data
-	producerEvents          []wire.Event // events that name the messages' producers; the first transaction pseudonymizes them all
+	publishAndCopyEvents, relatedEvents []wire.Event // publish and copy events, and other related events; without their data
+	producerEvents                      []wire.Event // events that name the messages' producers; the first transaction pseudonymizes them all
 }
 
 // logWindow is a range of positions whose partitions one statement may lock.
 type logWindow struct{ Low, High eventstore.Position }
 
 const (
-	partsSQL = `-- commands.parts
+	logPartitionEndsSQL = `-- commands.parts
 select upper(p) from unnest(leat_core.parts()) p`
 
-	settledSQL = `-- commands.settled
+	settledPositionSQL = `-- commands.settled
 select leat_core.settled_position()`
 
-	partsPerWindow = 16
+	partitionsPerWindow = 16
 )
 
 // logWindows splits the log into position ranges, each with few enough partitions for one statement to lock.
 func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
-	rows, _ := db.Query(ctx, partsSQL)
+	rows, _ := db.Query(ctx, logPartitionEndsSQL)
 	ends, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
 	windows := []logWindow{{1, math.MaxInt64}}
-	for i := partsPerWindow; i < len(ends); i += partsPerWindow {
+	for i := partitionsPerWindow; i < len(ends); i += partitionsPerWindow {
 		windows[len(windows)-1].High = ends[i-1]
 		windows = append(windows, logWindow{ends[i-1], math.MaxInt64})
 	}
 	return windows, eventstore.FromPg(err)
 }
 
-// survey finds the events related to a batch of messages. With the last batch, the erasure also removes any other data
+// findRelatedEvents finds the events related to a batch of messages. With the last batch, the erasure also removes any other data
 // that matches the selection.
-func (j *eraseJob) survey(ctx context.Context, origins []eventstore.MessageID, last bool) (s *eraseSurvey, err error) {
-	s = &eraseSurvey{eraseReader: j.newReader(j.env.Pool, last), isLastBatch: last, intact: map[eventstore.MessageID]bool{}, perKey: map[erasure.Key]int{}}
-	if err := stmt.QueryRow(ctx, s.db, settledSQL, nil, &s.searchedTo); err != nil {
+func (j *eraseJob) findRelatedEvents(ctx context.Context, origins []eventstore.MessageID, last bool) (s *eraseEventSearch, err error) {
+	s = &eraseEventSearch{eraseReader: j.newReader(j.env.Pool, last), isLastBatch: last, hasPayload: map[eventstore.MessageID]bool{}, messageCountByKey: map[erasure.Key]int{}}
+	if err := stmt.QueryRow(ctx, s.db, settledPositionSQL, nil, &s.searchedTo); err != nil {
 		return nil, err
 	}
 	if s.windows, err = logWindows(ctx, s.db); err != nil {
@@ -70,13 +70,13 @@ func (j *eraseJob) survey(ctx context.Context, origins []eventstore.MessageID, l
 }
 
 // searchAdded searches the log for the newly added messages, and for their corrections and forks.
-func (s *eraseSurvey) searchAdded(ctx context.Context, added []eventstore.MessageID) error {
+func (s *eraseEventSearch) searchAdded(ctx context.Context, added []eventstore.MessageID) error {
 	for {
-		s.origins = slices.Concat(added, s.origins)
+		s.originalMessageIDs = slices.Concat(added, s.originalMessageIDs)
 		if err := s.search(ctx, added); err != nil {
 			return eventstore.FromPg(err)
 		}
-		relatives, err := s.relatives(ctx)
+		relatives, err := s.correctionsAndForks(ctx)
 		if err != nil {
 			return err
 		}
@@ -84,29 +84,29 @@ func (s *eraseSurvey) searchAdded(ctx context.Context, added []eventstore.Messag
 			break
 		}
 	}
-	clear(s.perKey)
+	clear(s.messageCountByKey)
 	for _, m := range s.subject.Messages() {
-		s.perKey[erasure.Key{Channel: m.Channel, Name: m.Key}]++
+		s.messageCountByKey[erasure.Key{Channel: m.Channel, Name: m.Key}]++
 	}
 	return nil
 }
 
 // search finds the publish and copy events of the added messages, and the other related events of all messages.
-func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) error {
+func (s *eraseEventSearch) search(ctx context.Context, added []eventstore.MessageID) error {
 	keep := func(list *[]wire.Event) eventVisitor {
 		return func(e *erasedEvent) {
-			s.learn(e)
+			s.addEventToSubject(e)
 			*list = append(*list, wire.Event{
 				Position: e.Position, At: e.At, Kind: e.Kind, Channel: e.Channel, RoutingKey: e.RoutingKey,
 				Messages: e.Messages, Ranges: e.Ranges, Origins: e.Origins,
 			})
-			if e.intact {
-				s.intact[eventstore.MessageID(e.Position)] = true
+			if e.hasPayload {
+				s.hasPayload[eventstore.MessageID(e.Position)] = true
 			}
 		}
 	}
 	for _, w := range s.windows {
-		if err := s.readArrivals(ctx, keep(&s.arrivals), added, w); err != nil {
+		if err := s.readPublishesAndCopies(ctx, keep(&s.publishAndCopyEvents), added, w); err != nil {
 			return err
 		}
 	}
@@ -120,11 +120,11 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 			return err
 		}
 		if key := s.selectedKey(); key != nil {
-			if err := s.read(ctx, keep(&s.relatedEvents), `leat_core.deliveries_with_key($1, $2, $3, $4)`, key, s.job.scope, w.Low, w.High); err != nil {
+			if err := s.read(ctx, keep(&s.relatedEvents), `leat_core.deliveries_with_key($1, $2, $3, $4)`, key, s.job.channelIDs, w.Low, w.High); err != nil {
 				return err
 			}
 		}
-		if err := s.job.report(ctx); err != nil {
+		if err := s.job.reportProgress(ctx); err != nil {
 			return err
 		}
 	}
@@ -134,10 +134,10 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 // Retention can keep a message but drop the events that identify its producer. These queries find the affected streams,
 // and list their producers from the catalog snapshots, since any of them may have appended the message.
 const (
-	keptStreamsSQL = `-- commands.keptStreams
+	streamsPredatingLogSQL = `-- commands.keptStreams
 select array_agg(distinct m.channel) from unnest($1::bigint[], $2::integer[]) m (id, channel), leat.log_begin b where m.id < b.first_position`
 
-	formerProducersSQL = `-- commands.formerProducers
+	snapshotProducersSQL = `-- commands.formerProducers
 select r.state ->> 'channel_id', r.state
 from leat_core.events_in($2, $3) s, jsonb_array_elements(s.data -> 'rows') r (state)
 where s.kind = 'catalog.snapshot' and leat_core.is_rare(s.kind, s.data) and s.data ->> 'table' = 'stream_producers'
@@ -145,7 +145,7 @@ where s.kind = 'catalog.snapshot' and leat_core.is_rare(s.kind, s.data) and s.da
 )
 
 // findProducers identifies the producers that appended the messages being erased through the Durable Streams protocol.
-func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) error {
+func (s *eraseEventSearch) findProducers(ctx context.Context, visit eventVisitor) error {
 	var (
 		ids           []eventstore.MessageID
 		streams, kept []eventstore.ChannelID
@@ -153,10 +153,10 @@ func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) err
 	origins := s.subject.Origins()
 	for _, m := range s.subject.Messages() {
 		if _, published := slices.BinarySearch(origins, m.ID); published && m.Offset >= 0 {
-			ids, streams = append(ids, m.ID), append(streams, subjectChannel(m.Channel))
+			ids, streams = append(ids, m.ID), append(streams, parseChannelID(m.Channel))
 		}
 	}
-	if err := stmt.QueryRow(ctx, s.db, keptStreamsSQL, []any{ids, streams}, &kept); err != nil {
+	if err := stmt.QueryRow(ctx, s.db, streamsPredatingLogSQL, []any{ids, streams}, &kept); err != nil {
 		return err
 	}
 	blame := func(e *wire.Event) {
@@ -166,7 +166,7 @@ func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) err
 	for i, w := range s.windows {
 		if kept != nil {
 			var e wire.Event
-			rows, _ := s.db.Query(ctx, formerProducersSQL, pgx.QueryExecModeCacheDescribe, kept, w.Low, w.High)
+			rows, _ := s.db.Query(ctx, snapshotProducersSQL, pgx.QueryExecModeCacheDescribe, kept, w.Low, w.High)
 			if _, err := pgx.ForEachRow(rows, []any{&e.Channel, (*[]byte)(&e.Data)}, func() error { blame(&e); return nil }); err != nil {
 				return err
 			}
@@ -185,14 +185,14 @@ func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) err
 	return nil
 }
 
-// pageOf returns how many messages the next transaction erases, at most size. They must all lie in one range of log
+// nextPageLength returns how many messages the next transaction erases, at most size. They must all lie in one range of log
 // partitions (a logWindow), to limit the number of locks.
-func (s *eraseSurvey) pageOf(size int) (n int) {
-	if len(s.origins) == 0 {
+func (s *eraseEventSearch) nextPageLength(size int) (n int) {
+	if len(s.originalMessageIDs) == 0 {
 		return 0
 	}
-	w := s.windows[slices.IndexFunc(s.windows, func(w logWindow) bool { return eventstore.Position(s.origins[0]) < w.High })]
-	for n < min(size, len(s.origins)) && eventstore.Position(s.origins[n]) >= w.Low && eventstore.Position(s.origins[n]) < w.High {
+	w := s.windows[slices.IndexFunc(s.windows, func(w logWindow) bool { return eventstore.Position(s.originalMessageIDs[0]) < w.High })]
+	for n < min(size, len(s.originalMessageIDs)) && eventstore.Position(s.originalMessageIDs[n]) >= w.Low && eventstore.Position(s.originalMessageIDs[n]) < w.High {
 		n++
 	}
 	return n

@@ -8,7 +8,7 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-const nameLogSQL = `-- commands.nameLog
+const setLogNameSQL = `-- commands.nameLog
 select leat_core.name_log($1, nullif($2, ''))`
 
 // NameLog gives the log a name for people, or removes it with "". The error is invalid_field for a name that has control
@@ -25,5 +25,5 @@ func (b Broker) NameLog(ctx context.Context, actor, name string) error {
 	if err := f.Err(); err != nil {
 		return err
 	}
-	return stmt.QueryRow(ctx, b.env.DB, nameLogSQL, []any{strings.TrimSpace(name), actor}, nil)
+	return stmt.QueryRow(ctx, b.env.DB, setLogNameSQL, []any{strings.TrimSpace(name), actor}, nil)
 }

@@ -8,7 +8,7 @@ import (
 	"leat/eventstore"
 )
 
-const noteMirrorSQL = `-- commands.noteMirror
+const recordMirrorProgressSQL = `-- commands.noteMirror
 update leat.mirrors m
 set next = greatest(m.next, $2),
     mirrored_at = case when m.next < $2 then clock_timestamp() else m.mirrored_at end,
@@ -21,6 +21,6 @@ where m.name = $1
 // NoteMirror records that a mirror has copied everything before next, and the error that stopped it, or "" if it is
 // healthy. It does nothing if the mirror has since been redeclared, because the offset would no longer apply.
 func (b Broker) NoteMirror(ctx context.Context, name string, declared time.Time, next int64, failure string) error {
-	_, err := b.env.Pool.Exec(ctx, noteMirrorSQL, name, next, check.ToStorable(failure), declared)
+	_, err := b.env.Pool.Exec(ctx, recordMirrorProgressSQL, name, next, check.ToStorable(failure), declared)
 	return eventstore.FromPg(err)
 }

@@ -25,20 +25,20 @@ type PointCommit struct {
 	Reader               domain.Reader             // the subscriber that received the messages; zero skips the check
 }
 
-const advanceSQL = `-- commands.advancePoint
+const advancePointSQL = `-- commands.advancePoint
 select leat_core.advance_point($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0),
         nullif($11::bigint, 0)),
     coalesce(case when $10 then (
         select m.message_id from leat.channels c, leat_core.stream_messages(c.id, $4, 1) m where c.name = $1 and c.deleted_at is null) end, 0)`
 
-// run commits the replication point's new offset. If identify is true, it also returns the ID of the last committed
+// advancePoint commits the replication point's new offset. If identify is true, it also returns the ID of the last committed
 // message, or 0 if that message is no longer in the log.
-func (c PointCommit) run(ctx context.Context, tx pgx.Tx, identify bool) (moved bool, last eventstore.MessageID, err error) {
+func (c PointCommit) advancePoint(ctx context.Context, tx pgx.Tx, identify bool) (moved bool, last eventstore.MessageID, err error) {
 	if err := points.Check(c.Actor, c.Stream, c.Point); err != nil {
 		return false, 0, err
 	}
 	args := []any{c.Stream, c.Point, c.From, c.Last.Offset, c.Actor, c.Last.Epoch, c.Lease.Partition, c.Lease.Generation, c.Generation, identify, c.Reader.Subscription}
-	err = stmt.QueryRow(ctx, tx, advanceSQL, args, &moved, &last)
+	err = stmt.QueryRow(ctx, tx, advancePointSQL, args, &moved, &last)
 	return moved, last, err
 }
 
@@ -73,7 +73,7 @@ type PointFailure struct {
 	ReportID             int64               // idempotency key: repeating the last report counts no further attempt; 0: no key
 }
 
-const failSQL = `-- commands.failPoint
+const recordPointFailureSQL = `-- commands.failPoint
 select f.outcome, coalesce(f.delay, '0')
 from leat_core.count_failure($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0),
     nullif($10::bigint, 0)) f`
@@ -84,8 +84,8 @@ func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome stri
 	if err := points.Check(f.Actor, f.Stream, f.Point); err != nil {
 		return "", 0, err
 	}
-	args := []any{f.Stream, f.Point, f.Offset, storable(f.Reason), f.Actor, f.Generation, f.Lease.Partition, f.Lease.Generation, f.Reader.Subscription, f.ReportID}
-	err = stmt.QueryRow(ctx, b.env.Pool, failSQL, args, &outcome, &delay)
+	args := []any{f.Stream, f.Point, f.Offset, sanitizeReason(f.Reason), f.Actor, f.Generation, f.Lease.Partition, f.Lease.Generation, f.Reader.Subscription, f.ReportID}
+	err = stmt.QueryRow(ctx, b.env.Pool, recordPointFailureSQL, args, &outcome, &delay)
 	return outcome, delay, err
 }
 
@@ -96,7 +96,7 @@ func (b Broker) FailPoint(ctx context.Context, actor, stream, point string, offs
 	return outcome, err
 }
 
-const skipSQL = `-- commands.skipPoint
+const skipPointMessageSQL = `-- commands.skipPoint
 select leat_core.skip_message($1, $2, $3, $4, nullif($5, ''))`
 
 // SkipPoint moves a point past its next message, and resumes it if it has stopped there. The error is point_moved if the
@@ -105,10 +105,10 @@ func (b Broker) SkipPoint(ctx context.Context, actor, stream, point string, offs
 	if err := points.Check(actor, stream, point); err != nil {
 		return err
 	}
-	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(skipSQL, stream, point, offset, storable(reason), actor))
+	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(skipPointMessageSQL, stream, point, offset, sanitizeReason(reason), actor))
 }
 
-// storable turns a failure reason into text that PostgreSQL can store, because errors may quote binary payloads.
-func storable(reason string) string {
+// sanitizeReason turns a failure reason into text that PostgreSQL can store, because errors may quote binary payloads.
+func sanitizeReason(reason string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(reason, "\x00", " "), "?")
 }

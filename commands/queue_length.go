@@ -16,7 +16,7 @@ const recountInterval = 10 * time.Minute
 // cachedLength is a cached queue length, from which leat_core.count_ready counts a long queue without scanning it.
 type cachedLength struct {
 	position, messages, rowsRead *int64
-	began                        time.Time
+	lastFullCountAt              time.Time
 }
 
 // lengthCache caches the length of each long queue that was counted recently.
@@ -28,13 +28,13 @@ type lengthCache struct {
 func (t *lengthCache) get(queue string) cachedLength {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if known := t.queues[queue]; time.Since(known.began) < recountInterval {
+	if known := t.queues[queue]; time.Since(known.lastFullCountAt) < recountInterval {
 		return known
 	}
-	return cachedLength{began: time.Now()}
+	return cachedLength{lastFullCountAt: time.Now()}
 }
 
-func (t *lengthCache) keep(queue string, next cachedLength) {
+func (t *lengthCache) put(queue string, next cachedLength) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if next.position == nil {
@@ -42,24 +42,24 @@ func (t *lengthCache) keep(queue string, next cachedLength) {
 		return
 	}
 	if _, known := t.queues[queue]; !known {
-		maps.DeleteFunc(t.queues, func(_ string, old cachedLength) bool { return time.Since(old.began) >= recountInterval })
+		maps.DeleteFunc(t.queues, func(_ string, old cachedLength) bool { return time.Since(old.lastFullCountAt) >= recountInterval })
 	}
 	t.queues[queue] = next
 }
 
-const readySQL = `-- commands.ready
+const countReadySQL = `-- commands.ready
 select c.since, c.held, c.runs, c.ready
 from leat_core.count_ready($1, $2, $3, $4) c`
 
 // Ready counts the messages of a queue that can be delivered now. Repeated calls for a long queue read only the events
 // since the last call.
 func (b Broker) Ready(ctx context.Context, queue string) (ready int64, err error) {
-	last := b.tallies.get(queue)
-	next := cachedLength{began: last.began}
-	err = stmt.QueryRow(ctx, b.env.Pool, readySQL, []any{queue, last.position, last.messages, last.rowsRead}, &next.position, &next.messages, &next.rowsRead, &ready)
+	last := b.queueLengths.get(queue)
+	next := cachedLength{lastFullCountAt: last.lastFullCountAt}
+	err = stmt.QueryRow(ctx, b.env.Pool, countReadySQL, []any{queue, last.position, last.messages, last.rowsRead}, &next.position, &next.messages, &next.rowsRead, &ready)
 	if err != nil {
 		return 0, err
 	}
-	b.tallies.keep(queue, next)
+	b.queueLengths.put(queue, next)
 	return ready, nil
 }

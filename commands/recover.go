@@ -16,9 +16,9 @@ type RecoverRequest struct {
 	TTL time.Duration // counted from the recovery; 0: the queue's TTL, if any
 }
 
-// redrivePage is how many dead letters go to another channel in one transaction. There,
+// redrivePageSize is how many dead letters go to another channel in one transaction. There,
 // each of them costs as much as a publish.
-const redrivePage = 10_000
+const redrivePageSize = 10_000
 
 // Recover makes dead letters ready in their queue. They keep their ids, and their attempts
 // count from the start. A recovered message of a FIFO key comes before all newer messages.
@@ -38,7 +38,7 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 		return DeadLettersResult{}, err
 	}
 	defer leave()
-	if err := b.checkDead(&req.DeadLetters, false); err != nil {
+	if err := b.checkDeadLetterRequest(&req.DeadLetters, false); err != nil {
 		return DeadLettersResult{}, err
 	}
 	var f check.Faults
@@ -49,10 +49,10 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 	if err := f.Err(); err != nil {
 		return DeadLettersResult{}, err
 	}
-	cmd := deadCommand{kind: eventstore.MessageRecovered, page: b.deadLetterPage, afterCommit: b.env.Notifier.Committed}
+	cmd := deadCommand{kind: eventstore.MessageRecovered, pageSize: b.deadLetterPageSize, afterCommit: b.env.Notifier.Committed}
 	if req.To != "" {
 		// The transaction itself wakes the pollers of the target queues (leat_core.wake).
-		cmd = deadCommand{kind: eventstore.MessageRedriven, page: min(b.deadLetterPage, redrivePage), to: req.To}
+		cmd = deadCommand{kind: eventstore.MessageRedriven, pageSize: min(b.deadLetterPageSize, redrivePageSize), redriveTarget: req.To}
 	}
 	if req.TTL > 0 {
 		cmd.ttl = stmt.Interval(req.TTL)

@@ -18,9 +18,9 @@ import (
 
 // Relay intervals and page size.
 const (
-	relaysInterval = time.Second // interval for discovering relays, and for retrying one that fails
-	relayPage      = 1000        // outbox rows relayed per transaction
-	relayTimeout   = 30 * time.Second
+	relayDiscoveryInterval = time.Second // interval for discovering relays, and for retrying one that fails
+	relayPageSize          = 1000        // outbox rows relayed per transaction
+	relayTimeout           = 30 * time.Second
 )
 
 // Relayer moves the rows of all relays. Many Relayers may run on one database. Only one of
@@ -43,13 +43,13 @@ select r.name, r.every from leat.relays r`
 
 // relayTask is a relay that this Relayer runs.
 type relayTask struct {
-	name  string
-	every time.Duration
+	name         string
+	pollInterval time.Duration
 }
 
 // Run works until the context ends. While the database is unavailable, it tries again.
 func (r *Relayer) Run(ctx context.Context) error {
-	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relaysInterval, r.tasks, r.moveRows)
+	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relayDiscoveryInterval, r.tasks, r.moveRows)
 	return nil
 }
 
@@ -61,44 +61,44 @@ func (r *Relayer) tasks(ctx context.Context) ([]relayTask, error) {
 		return nil, err
 	}
 	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (t relayTask, err error) {
-		err = row.Scan(&t.name, &t.every)
+		err = row.Scan(&t.name, &t.pollInterval)
 		return t, err
 	})
 }
 
 // moveRows moves the rows of one relay. When a page is rejected, it continues row by row, up to the offending row.
 func (r *Relayer) moveRows(ctx context.Context, t relayTask) {
-	page := relayPage
+	page := relayPageSize
 	(&supervise.Task{Name: "relay " + t.name, Logger: r.Logger}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
-		more, err := r.step(ctx, t, page)
-		if err != nil && page > 1 && refusedRow(err) {
+		more, err := r.relayNextPage(ctx, t, page)
+		if err != nil && page > 1 && isRowError(err) {
 			page = 1
-			more, err = r.step(ctx, t, page)
+			more, err = r.relayNextPage(ctx, t, page)
 		}
 		switch {
 		case err == nil && more:
-			page = min(2*page, relayPage)
+			page = min(2*page, relayPageSize)
 			return 0, nil
 		case err == nil:
-			page = relayPage
-			return t.every, nil
+			page = relayPageSize
+			return t.pollInterval, nil
 		case ctx.Err() == nil:
 			r.recordError(ctx, t, err)
 		}
-		return relaysInterval, err
+		return relayDiscoveryInterval, err
 	})
 }
 
-// refusedRow reports whether a step failed because of one of its rows.
-func refusedRow(err error) bool {
+// isRowError reports whether a step failed because of one of its rows.
+func isRowError(err error) bool {
 	return batch.Separable(err) && !errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
 }
 
 const relayStepSQL = `-- commands.relayStep
 select s.more, s.restored, coalesce(s.failure, '') from leat_core.relay_step($1, $2) s`
 
-// step moves a page of rows. more says that there may be another page.
-func (r *Relayer) step(ctx context.Context, t relayTask, page int) (more bool, err error) {
+// relayNextPage moves a page of rows. more says that there may be another page.
+func (r *Relayer) relayNextPage(ctx context.Context, t relayTask, page int) (more bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
 	var (
@@ -118,7 +118,7 @@ func (r *Relayer) step(ctx context.Context, t relayTask, page int) (more bool, e
 	return more, nil
 }
 
-const failRelaySQL = `-- commands.failRelay
+const recordRelayErrorSQL = `-- commands.failRelay
 update leat.relays r
 set failure = $2, failed_at = clock_timestamp()
 where r.name = $1 and r.failure is distinct from $2`
@@ -128,7 +128,7 @@ func (r *Relayer) recordError(ctx context.Context, t relayTask, failure error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
 	text := strings.ReplaceAll(failure.Error(), "\x00", "\uFFFD")
-	if _, err := r.Pool.Exec(ctx, failRelaySQL, t.name, text); err != nil && !eventstore.Unreachable(err) {
+	if _, err := r.Pool.Exec(ctx, recordRelayErrorSQL, t.name, text); err != nil && !eventstore.Unreachable(err) {
 		r.Logger.Warn("store the failure of a relay", "relay", t.name, "error", err)
 	}
 }

@@ -66,9 +66,9 @@ type ResumeRequest struct {
 // republish extends eventstore.Republish with fields that only the commands need.
 type republish struct {
 	eventstore.Republish
-	run         int                 // incremented by each resume; a caller with an older number is refused
+	generation  int                 // incremented by each resume; a caller with an older number is refused
 	endPosition eventstore.Position // where the range ends; 0 for a stream, whose offsets have no gaps
-	state       string              // row of leat.republishes, as text
+	rowText     string              // row of leat.republishes, as text
 }
 
 const republishColumns = eventstore.RepublishColumns + `,
@@ -78,8 +78,8 @@ const republishColumns = eventstore.RepublishColumns + `,
        case when r.by_offset then 0 else r.last end,
        r::text`
 
-func (r *republish) columns() []any {
-	return append(r.Columns(), &r.AckedBy, &r.Again, &r.run, &r.endPosition, &r.state)
+func (r *republish) scanTargets() []any {
+	return append(r.Columns(), &r.AckedBy, &r.Again, &r.generation, &r.endPosition, &r.rowText)
 }
 
 const planRepublishSQL = `-- commands.planRepublish
@@ -104,22 +104,22 @@ select ` + republishColumns + `,
 from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7) p
 cross join lateral unnest(array[p.r]) r`
 
-const supersededSQL = `-- commands.superseded
+const supersededMessagesSQL = `-- commands.superseded
 select leat_core.superseded($1::text::leat.republishes, $2)`
 
 // maxRepublishIDs is the maximum length of RepublishRequest.IDs. They are stored in one event, and no list in an HTTP
 // request may be longer.
 const maxRepublishIDs = 50_000
 
-// maxSettleWait is the maximum of RepublishRequest.Wait.
-const maxSettleWait = time.Hour
+// maxOpenTransactionWait is the maximum of RepublishRequest.Wait.
+const maxOpenTransactionWait = time.Hour
 
 // Page sizes, intervals and timeouts of a republish.
 const (
-	republishPage    = 5000
-	dryRunPage       = 20_000                 // larger, because a dry run holds no locks
-	republishPause   = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
-	republishTimeout = time.Minute            // how long a page retries while another transaction holds its locks
+	republishPageSize = 5000
+	dryRunPageSize    = 20_000                 // larger, because a dry run holds no locks
+	republishPause    = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
+	republishTimeout  = time.Minute            // how long a page retries while another transaction holds its locks
 )
 
 // Republish publishes again the messages that a channel had in a range of the past. The new
@@ -144,16 +144,16 @@ func (b Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore
 	r := republisher{broker: b, actor: req.Actor, progress: req.Progress, ids: slices.Clone(req.IDs)}
 	slices.Sort(r.ids)
 	r.ids = slices.Compact(r.ids)
-	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(r.ids), r.republish.columns()...)
+	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(r.ids), r.republish.scanTargets()...)
 	if err == nil {
 		err = r.awaitOpenTransactions(ctx, req.Until, cmp.Or(req.Wait, eventstore.SettlePatience))
 	}
 	switch {
 	case err != nil:
 	case req.DryRun:
-		err = r.count(ctx, &req)
+		err = r.countForDryRun(ctx, &req)
 	default:
-		err = stmt.QueryRow(ctx, b.env.Pool, startRepublishSQL, []any{r.republish.state, r.actor, r.ids}, r.republish.columns()...)
+		err = stmt.QueryRow(ctx, b.env.Pool, startRepublishSQL, []any{r.republish.rowText, r.actor, r.ids}, r.republish.scanTargets()...)
 		if err == nil {
 			err = r.run(ctx)
 		}
@@ -175,7 +175,7 @@ func (b Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventst
 		return eventstore.Republish{}, err
 	}
 	r := republisher{broker: b, actor: req.Actor, progress: req.Progress}
-	err = stmt.QueryRow(ctx, b.env.Pool, resumeRepublishSQL, []any{req.ID, req.Actor}, append(r.republish.columns(), &r.ids)...)
+	err = stmt.QueryRow(ctx, b.env.Pool, resumeRepublishSQL, []any{req.ID, req.Actor}, append(r.republish.scanTargets(), &r.ids)...)
 	if err != nil {
 		return eventstore.Republish{}, orNotFound(err, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", req.ID))
 	}
@@ -214,8 +214,8 @@ func (req *RepublishRequest) check() error {
 			f.Invalid(-1, field, "must not be before where the range begins")
 		}
 	}
-	if req.Wait < 0 || req.Wait > maxSettleWait {
-		f.Invalid(-1, "wait", "must be from 0s to %s", maxSettleWait)
+	if req.Wait < 0 || req.Wait > maxOpenTransactionWait {
+		f.Invalid(-1, "wait", "must be from 0s to %s", maxOpenTransactionWait)
 	}
 	if req.Rate > check.MaxRate {
 		f.Invalid(-1, "rate", "must be at most %d messages per second; 0 is no limit", check.MaxRate)
@@ -238,22 +238,22 @@ func (req *RepublishRequest) args(ids []eventstore.MessageID) []any {
 // republisher is a running republish. It reads only the log, not the queue views. Its progress is in leat.republishes,
 // the view of the republish.* events.
 type republisher struct {
-	broker    Broker
-	actor     string
-	progress  func(eventstore.Republish)
-	republish republish
-	ids       []eventstore.MessageID // the ids that select the messages, in ascending order
-	skipped   []eventstore.MessageID // selected messages of which a later copy is selected too
+	broker        Broker
+	actor         string
+	progress      func(eventstore.Republish)
+	republish     republish
+	ids           []eventstore.MessageID // the ids that select the messages, in ascending order
+	supersededIDs []eventstore.MessageID // selected messages of which a later copy is selected too
 }
 
 func (r *republisher) findSuperseded(ctx context.Context) error {
 	if !r.republish.Again || r.republish.Finished {
 		return nil
 	}
-	return stmt.QueryRow(ctx, r.broker.env.Pool, supersededSQL, []any{r.republish.state, r.ids}, &r.skipped)
+	return stmt.QueryRow(ctx, r.broker.env.Pool, supersededMessagesSQL, []any{r.republish.rowText, r.ids}, &r.supersededIDs)
 }
 
-func (r *republisher) report() {
+func (r *republisher) reportProgress() {
 	if r.progress != nil {
 		r.progress(r.republish.Republish)
 	}
@@ -273,12 +273,12 @@ func (r *republisher) awaitOpenTransactions(ctx context.Context, until time.Time
 	}
 }
 
-// count performs a dry run: it counts the selected messages page by page, without publishing them.
-func (r *republisher) count(ctx context.Context, req *RepublishRequest) error {
+// countForDryRun performs a dry run: it counts the selected messages page by page, without publishing them.
+func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest) error {
 	if err := r.findSuperseded(ctx); err != nil {
 		return err
 	}
-	for r.report(); !r.republish.Finished; r.report() {
+	for r.reportProgress(); !r.republish.Finished; r.reportProgress() {
 		if err := r.pause(ctx, 0); err != nil {
 			return err
 		}
@@ -286,9 +286,9 @@ func (r *republisher) count(ctx context.Context, req *RepublishRequest) error {
 			selected  []eventstore.MessageID
 			described []SelectedMessage
 		)
-		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPage)), Valid: req.Selected != nil}
-		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishSQL, []any{r.republish.state, r.actor, dryRunPage, nil, r.ids, r.skipped, listing},
-			append(r.republish.columns(), &selected, &described)...)
+		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPageSize)), Valid: req.Selected != nil}
+		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishSQL, []any{r.republish.rowText, r.actor, dryRunPageSize, nil, r.ids, r.supersededIDs, listing},
+			append(r.republish.scanTargets(), &selected, &described)...)
 		if req.Describe -= len(described); err == nil && len(selected) > 0 {
 			err = req.Selected(selected, described)
 		}
@@ -305,11 +305,11 @@ func (r *republisher) run(ctx context.Context) error {
 		return err
 	}
 	size, began, before := r.pageSize(), time.Now(), r.republish.processedCount()
-	for r.report(); !r.republish.Finished; r.report() {
+	for r.reportProgress(); !r.republish.Finished; r.reportProgress() {
 		if err := r.pause(ctx, 0); err != nil {
 			return err
 		}
-		if err := r.page(ctx, size); err != nil {
+		if err := r.publishPage(ctx, size); err != nil {
 			return err
 		}
 		if r.republish.Rate > 0 && !r.republish.Finished {
@@ -329,18 +329,18 @@ func (r *republish) processedCount() int64 { return r.Messages + r.Unroutable + 
 // that messages come evenly.
 func (r *republisher) pageSize() int {
 	if r.republish.Rate == 0 {
-		return republishPage
+		return republishPageSize
 	}
-	return min(max(1, r.republish.Rate*int(republishPause)/int(time.Second)), republishPage)
+	return min(max(1, r.republish.Rate*int(republishPause)/int(time.Second)), republishPageSize)
 }
 
-// page publishes the next page. It tries again while another transaction holds a key or a
+// publishPage publishes the next page. It tries again while another transaction holds a key or a
 // stream.
-func (r *republisher) page(ctx context.Context, size int) error {
+func (r *republisher) publishPage(ctx context.Context, size int) error {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		next := r.republish
 		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishSQL,
-			[]any{r.republish.state, r.actor, size, publish.StreamLockTimeout.Milliseconds(), r.ids, r.skipped, nil}, append(next.columns(), nil, nil)...)
+			[]any{r.republish.rowText, r.actor, size, publish.StreamLockTimeout.Milliseconds(), r.ids, r.supersededIDs, nil}, append(next.scanTargets(), nil, nil)...)
 		if err == nil {
 			r.republish = next
 			return nil

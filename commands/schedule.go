@@ -20,10 +20,10 @@ import (
 
 // Scheduler intervals.
 const (
-	schedulesInterval  = time.Second            // longest pause between checks for due schedules
-	minSchedulePause   = 20 * time.Millisecond  // after a publish, the pause before the next check is cut to this
-	scheduleRetryDelay = 250 * time.Millisecond // pause after an error
-	scheduleTimeout    = 10 * time.Second
+	scheduleCheckInterval = time.Second            // longest pause between checks for due schedules
+	minSchedulePause      = 20 * time.Millisecond  // after a publish, the pause before the next check is cut to this
+	scheduleRetryDelay    = 250 * time.Millisecond // pause after an error
+	scheduleTimeout       = 10 * time.Second
 )
 
 // Schedules that have failed come last, so that they do not delay others.
@@ -45,7 +45,7 @@ type dueSchedule struct {
 func (b Broker) dueSchedules(ctx context.Context) ([]dueSchedule, error) {
 	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
 	defer cancel()
-	rows, err := b.env.Pool.Query(ctx, dueSchedulesSQL, schedulesInterval)
+	rows, err := b.env.Pool.Query(ctx, dueSchedulesSQL, scheduleCheckInterval)
 	if err != nil {
 		return nil, err
 	}
@@ -56,10 +56,10 @@ func (b Broker) dueSchedules(ctx context.Context) ([]dueSchedule, error) {
 func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err error) {
 	soon, err := b.dueSchedules(ctx)
 	if err != nil {
-		return schedulesInterval, err
+		return scheduleCheckInterval, err
 	}
 	began := time.Now()
-	pause = schedulesInterval
+	pause = scheduleCheckInterval
 	for _, s := range soon {
 		if left := s.At.Sub(s.Now); left > 0 {
 			pause = min(pause, left)
@@ -67,10 +67,10 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 		}
 		switch err := b.runSchedule(ctx, s); {
 		case eventstore.Unreachable(err):
-			return schedulesInterval, err
+			return scheduleCheckInterval, err
 		case err != nil:
-			b.noteSchedule(ctx, s, err)
-			if pause = min(pause, scheduleRetryDelay); time.Since(began) > schedulesInterval {
+			b.recordScheduleError(ctx, s, err)
+			if pause = min(pause, scheduleRetryDelay); time.Since(began) > scheduleCheckInterval {
 				return 0, nil // other schedules may be due now
 			}
 		default:
@@ -81,7 +81,7 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 }
 
 // Returns no row if another broker has published the message since the schedule was found due.
-const takeScheduleSQL = `-- commands.takeSchedule
+const claimScheduleRunSQL = `-- commands.takeSchedule
 select c.name, s.routing_key, s.payload, s.content_type, s.priority, s.ttl, s.actor,
     (s.headers || jsonb_build_object('leat-schedule', s.name, 'leat-due-at', $3::text))::text
 from leat.schedules s
@@ -89,17 +89,17 @@ join leat.channels c on c.id = s.channel_id
 where s.name = $1 and s.next_at = $2
 for update of s skip locked`
 
-const moveScheduleSQL = `-- commands.moveSchedule
+const advanceScheduleSQL = `-- commands.moveSchedule
 select leat_core.advance_schedule($1, $2, $3, $4)`
 
 // Records a range of missed runs, for which no message was published.
-const skipRunsSQL = `-- commands.skipRuns
+const recordMissedRunsSQL = `-- commands.skipRuns
 select leat_core.append('schedule.skipped', s.channel_id, 'leat', null,
     jsonb_build_object('schedule', s.name, 'from', $2::text, 'before', $3::text))
 from leat.schedules s
 where s.name = $1`
 
-const scheduleLocksSQL = `-- commands.scheduleLocks
+const scheduleLockTimeoutSQL = `-- commands.scheduleLocks
 select set_config('lock_timeout', '250ms', true)`
 
 // runSchedule publishes the message of the last run that is due, and moves the schedule on, in one transaction.
@@ -121,7 +121,7 @@ func (b Broker) runSchedule(ctx context.Context, s dueSchedule) error {
 		case errors.Is(err, pgx.ErrNoRows):
 			return nil
 		case err == nil && last.After(s.At):
-			return stmt.Run(ctx, tx, stmt.NoRow(skipRunsSQL, s.Name, rfc3339(s.At), rfc3339(last)))
+			return stmt.Run(ctx, tx, stmt.NoRow(recordMissedRunsSQL, s.Name, rfc3339(s.At), rfc3339(last)))
 		}
 		return err
 	})
@@ -145,7 +145,7 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 		ttl     pgtype.Interval
 		headers string
 	)
-	err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLocksSQL), stmt.OneRow(takeScheduleSQL, []any{run.schedule, run.previous, rfc3339(run.due)},
+	err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLockTimeoutSQL), stmt.OneRow(claimScheduleRunSQL, []any{run.schedule, run.previous, rfc3339(run.due)},
 		&request.Channel, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Priority, &ttl, &request.Actor, &headers))
 	if err != nil {
 		return Published{}, err
@@ -160,10 +160,10 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 		return Published{}, err
 	}
 	published := result.Messages[0]
-	return published, stmt.Run(ctx, tx, stmt.NoRow(moveScheduleSQL, run.schedule, run.next, run.due, published.MessageID))
+	return published, stmt.Run(ctx, tx, stmt.NoRow(advanceScheduleSQL, run.schedule, run.next, run.due, published.MessageID))
 }
 
-const holdScheduleSQL = `-- commands.holdSchedule
+const lockScheduleSQL = `-- commands.holdSchedule
 select s.next_at, clock_timestamp() from leat.schedules s where s.name = $1 for update`
 
 // RunSchedule publishes the message of a schedule now, in the name of the actor. The schedule's regular times stay as they
@@ -178,7 +178,7 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 	defer cancel()
 	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
 		run := scheduleRun{schedule: name, actor: actor}
-		err := stmt.QueryRow(ctx, tx, holdScheduleSQL, []any{check.ToStorable(name)}, &run.previous, &run.due)
+		err := stmt.QueryRow(ctx, tx, lockScheduleSQL, []any{check.ToStorable(name)}, &run.previous, &run.due)
 		if errors.Is(err, pgx.ErrNoRows) {
 			return eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
 		} else if err != nil {
@@ -195,23 +195,23 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 
 func rfc3339(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-const failScheduleSQL = `-- commands.failSchedule
+const recordScheduleErrorSQL = `-- commands.failSchedule
 update leat.schedules s
 set failure = $2, failed_at = clock_timestamp()
 where s.name = $1 and s.next_at = $3`
 
-// noteSchedule stores why a message could not be published, for the API to show.
-func (b Broker) noteSchedule(ctx context.Context, s dueSchedule, failure error) {
+// recordScheduleError stores why a message could not be published, for the API to show.
+func (b Broker) recordScheduleError(ctx context.Context, s dueSchedule, failure error) {
 	b.env.Logger.Debug("publish the message of a schedule", "schedule", s.Name, "error", failure)
-	if _, err := b.env.Pool.Exec(ctx, failScheduleSQL, s.Name, check.ToStorable(failure.Error()), s.At); err != nil && !eventstore.Unreachable(err) {
+	if _, err := b.env.Pool.Exec(ctx, recordScheduleErrorSQL, s.Name, check.ToStorable(failure.Error()), s.At); err != nil && !eventstore.Unreachable(err) {
 		b.env.Logger.Warn("store the failure of a schedule", "schedule", s.Name, "error", err)
 	}
 }
 
-// checkScheduled validates a schedule's message against its channel, and returns the database's time. It implements
+// checkScheduleMessage validates a schedule's message against its channel, and returns the database's time. It implements
 // catalog.Host.CheckMessage. It bypasses the channel cache, because db may be a transaction that has just declared the
 // channel.
-func checkScheduled(ctx context.Context, db stmt.Querier, all *check.Faults, s ScheduleSpec) (now time.Time, err error) {
+func checkScheduleMessage(ctx context.Context, db stmt.Querier, all *check.Faults, s ScheduleSpec) (now time.Time, err error) {
 	ch, err := core.NewChannelCache().Find(ctx, db, s.Channel)
 	if err != nil {
 		return now, err

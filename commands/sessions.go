@@ -14,14 +14,14 @@ import (
 
 // Absolute and idle timeouts of a login session.
 const (
-	sessionTTL  = 12 * time.Hour
-	sessionIdle = time.Hour
-	ticketTTL   = 30 * time.Second
+	sessionTTL         = 12 * time.Hour
+	sessionIdleTimeout = time.Hour
+	ticketTTL          = 30 * time.Second
 )
 
-// newVersionSQL sets a new random version in leat.access before login sessions are changed, so that all brokers notice
+// bumpAccessVersionSQL sets a new random version in leat.access before login sessions are changed, so that all brokers notice
 // the change.
-const newVersionSQL = `-- commands.newVersion
+const bumpAccessVersionSQL = `-- commands.newVersion
 update leat.access
 set version = gen_random_uuid()`
 
@@ -50,7 +50,7 @@ from begun b
 cross join leat_core.append('user.logged_in', null, nullif($7, ''), null, jsonb_build_object('user', $2::text, 'expires_at', b.expires_at))`
 
 // Brokers keep all sessions in memory, so each user is limited to 100.
-const oldSessionsSQL = `-- commands.oldSessions
+const pruneSessionsSQL = `-- commands.oldSessions
 delete from leat.sessions s
 where s.expires_at < clock_timestamp()
    or s.last_used_at + s.idle < clock_timestamp()
@@ -63,11 +63,11 @@ func (b Broker) BeginSession(ctx context.Context, actor string, spec SessionSpec
 		return ends, err
 	}
 	defer leave()
-	err = stmt.Run(ctx, b.env.Pool, stmt.NoRow(newVersionSQL),
+	err = stmt.Run(ctx, b.env.Pool, stmt.NoRow(bumpAccessVersionSQL),
 		stmt.OneRow(beginSessionSQL, []any{
-			spec.Secret.ID, spec.User, access.Digest(spec.Secret), sessionTTL, sessionIdle, spec.Login, actor, spec.Claims, spec.Until,
+			spec.Secret.ID, spec.User, access.Digest(spec.Secret), sessionTTL, sessionIdleTimeout, spec.Login, actor, spec.Claims, spec.Until,
 		}, &ends),
-		stmt.NoRow(oldSessionsSQL, spec.User))
+		stmt.NoRow(pruneSessionsSQL, spec.User))
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.ConstraintName == "sessions_user_name_fkey" {
 		err = eventstore.NewError(eventstore.UserNotFound, "There is no user %.300q.", spec.User)
 	}
@@ -90,7 +90,7 @@ func (b Broker) EndSession(ctx context.Context, actor, id string) error {
 		return err
 	}
 	defer leave()
-	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(newVersionSQL), stmt.NoRow(endSessionSQL, id, actor))
+	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(bumpAccessVersionSQL), stmt.NoRow(endSessionSQL, id, actor))
 }
 
 const makeTicketSQL = `-- commands.makeTicket
@@ -109,25 +109,25 @@ func (b Broker) MakeTicket(ctx context.Context, user, login string, secret Secre
 	return ends, err
 }
 
-const takeTicketSQL = `-- commands.takeTicket
+const redeemTicketSQL = `-- commands.takeTicket
 delete from leat.tickets t
 where t.secret = $1
 returning t.user_name, t.login, t.expires_at > clock_timestamp()`
 
 // TakeTicket redeems a single-use ticket. If there is no such ticket, the error is pgx.ErrNoRows.
 func (b Broker) TakeTicket(ctx context.Context, digest []byte) (user, login string, valid bool, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, takeTicketSQL, []any{digest}, &user, &login, &valid)
+	err = stmt.QueryRow(ctx, b.env.Pool, redeemTicketSQL, []any{digest}, &user, &login, &valid)
 	return user, login, valid, err
 }
 
 const (
-	// sessionsUsedSQL changes the version in leat.access when a login session is used, so that all brokers reload their
+	// announceSessionUseSQL changes the version in leat.access when a login session is used, so that all brokers reload their
 	// sessions and do not consider this one idle.
-	sessionsUsedSQL = `-- commands.sessionsUsed
+	announceSessionUseSQL = `-- commands.sessionsUsed
 update leat.access
 set version = gen_random_uuid()
 where exists (select from leat.sessions s where s.id = any ($1))`
-	noteUseSQL = `-- commands.noteUse
+	updateLastUsedSQL = `-- commands.noteUse
 with sessions as (
     update leat.sessions s
     set last_used_at = clock_timestamp()
@@ -141,7 +141,7 @@ where t.id in (select u.id from leat.tokens u where u.id = any ($1) for update s
 // NoteUse updates the last-used time of tokens and sessions, without appending an event. It skips tokens that another
 // transaction has locked.
 func (b Broker) NoteUse(ctx context.Context, ids []string) error {
-	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(sessionsUsedSQL, ids), stmt.NoRow(noteUseSQL, ids))
+	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(announceSessionUseSQL, ids), stmt.NoRow(updateLastUsedSQL, ids))
 }
 
 // Denial describes a refused request for the log. It has no secrets.
@@ -150,7 +150,7 @@ type Denial struct {
 	Data  []byte // JSON
 }
 
-const noteDenialsSQL = `-- commands.noteDenials
+const recordAccessDenialsSQL = `-- commands.noteDenials
 select leat_core.append('access.denied', null, nullif(d.actor, ''), null, d.data::jsonb)
 from unnest($1::text[], $2::text[]) d (actor, data)`
 
@@ -160,6 +160,6 @@ func (b Broker) NoteDenials(ctx context.Context, denials []Denial) error {
 	for i, d := range denials {
 		actors[i], data[i] = d.Actor, string(d.Data)
 	}
-	_, err := b.env.Pool.Exec(ctx, noteDenialsSQL, actors, data)
+	_, err := b.env.Pool.Exec(ctx, recordAccessDenialsSQL, actors, data)
 	return eventstore.FromPg(err)
 }

@@ -7,7 +7,7 @@ import (
 	"leat/eventstore"
 )
 
-const convergingSQL = `-- commands.converging
+const sourcesSharingTargetSQL = `-- commands.converging
 with recursive reach (source, id) as (
     select c.name, c.id from leat.channels c where c.name = any ($1) and c.deleted_at is null
     union
@@ -20,11 +20,11 @@ where r.sources > 1`
 // Converging returns the given channels whose messages can reach, through links, the same destination as those of
 // another given channel.
 func (b Broker) Converging(ctx context.Context, channels []string) (converging []string, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, convergingSQL, []any{channels}, &converging)
+	err = stmt.QueryRow(ctx, b.env.Pool, sourcesSharingTargetSQL, []any{channels}, &converging)
 	return converging, err
 }
 
-const publishedToSQL = `-- commands.publishedTo
+const channelsOfMessagesSQL = `-- commands.publishedTo
 select array_agg(e.position), array_agg(c.name)
 from (select distinct unnest($1::bigint[])) m (id)
 cross join lateral leat_core.event(m.id) e
@@ -41,7 +41,7 @@ func (b Broker) PublishedTo(ctx context.Context, messages []eventstore.MessageID
 	for i, id := range messages {
 		wanted[i] = int64(id)
 	}
-	if err := stmt.QueryRow(ctx, b.env.Pool, publishedToSQL, []any{wanted}, &ids, &names); err != nil {
+	if err := stmt.QueryRow(ctx, b.env.Pool, channelsOfMessagesSQL, []any{wanted}, &ids, &names); err != nil {
 		return nil, err
 	}
 	channels := make(map[eventstore.MessageID]string, len(ids))

@@ -76,7 +76,7 @@ end
 $$;
 
 -- Returns the headers and the event data of a message with causes. The header leat-log says which log the causes belong
--- to. Those of another log must never be looked up, so they become a header. publish.placeCauses does the same in Go.
+-- to. Those of another log must never be looked up, so they become a header. publish.moveForeignCauses does the same in Go.
 create function leat_core.place_causes(caused_by bigint[], inout headers jsonb, out data jsonb)
 language plpgsql stable as $$ -- no SET clause: inherits the planner settings and search path of its caller
 declare

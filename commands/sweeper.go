@@ -16,12 +16,12 @@ import (
 
 // Sweeper intervals and limits.
 const (
-	sweepInterval  = core.SweepEvery
-	sweepAtMost    = core.SweepAtMost
-	sweepMargin    = 10 * time.Second // an incremental sweep looks back to this long before the previous sweep
-	maxDeadEntries = 1000             // if a full sweep reads more dead index entries, delay the next full one by sweepMargin
-	trimInterval   = time.Second
-	trimPage       = 5000 // messages trimmed per transaction
+	sweepInterval       = core.SweepEvery
+	minSweepInterval    = core.SweepAtMost
+	sweepLookback       = 10 * time.Second // an incremental sweep looks back to this long before the previous sweep
+	maxDeadIndexEntries = 1000             // if a full sweep reads more dead index entries, delay the next full one by sweepLookback
+	trimInterval        = time.Second
+	trimPageSize        = 5000 // messages trimmed per transaction
 )
 
 // Sweeper does the work that depends on time: due messages become ready, leases end,
@@ -50,19 +50,19 @@ func (s *Sweeper) Run(ctx context.Context) error {
 	}
 	var parts errgroup.Group
 	parts.Go(func() error { return s.Tasks.RunOrWake(ctx, "sweep", s.alarm.Rings(), s.sweep) })
-	parts.Go(func() error { return s.Tasks.Run(ctx, "streams", s.trim) })
+	parts.Go(func() error { return s.Tasks.Run(ctx, "streams", s.trimStreams) })
 	return parts.Wait()
 }
 
-const trimSQL = `-- commands.trim
+const trimStreamsSQL = `-- commands.trim
 select leat_core.trim_streams($1::integer)`
 
-// trim removes messages that exceed the retention of their streams, a page at a time.
-func (s *Sweeper) trim(ctx context.Context) (pause time.Duration, err error) {
+// trimStreams removes messages that exceed the retention of their streams, a page at a time.
+func (s *Sweeper) trimStreams(ctx context.Context) (pause time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
 	var more bool
-	if err = stmt.QueryRow(ctx, s.Pool, trimSQL, []any{trimPage}, &more); more {
+	if err = stmt.QueryRow(ctx, s.Pool, trimStreamsSQL, []any{trimPageSize}, &more); more {
 		return 0, nil
 	}
 	return trimInterval, err
@@ -86,7 +86,7 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	var (
 		start    = time.Now()
 		_, full  = s.fullSweepPacer.Due(start)
-		since    = pgtype.Timestamptz{Time: s.lastSweepAt.Add(-sweepMargin), Valid: (!full || start.Before(s.nextFullSweep)) && !s.lastSweepAt.IsZero()}
+		since    = pgtype.Timestamptz{Time: s.lastSweepAt.Add(-sweepLookback), Valid: (!full || start.Before(s.nextFullSweep)) && !s.lastSweepAt.IsZero()}
 		channels []eventstore.ChannelID
 		due      pgtype.Interval
 		more     bool
@@ -101,8 +101,8 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	learn(short)
 	if !since.Valid {
 		s.fullSweepPacer.Ran(start)
-		if wasted > maxDeadEntries && !more {
-			s.nextFullSweep = start.Add(sweepMargin)
+		if wasted > maxDeadIndexEntries && !more {
+			s.nextFullSweep = start.Add(sweepLookback)
 		}
 	}
 	s.lastSweepAt = now
@@ -115,6 +115,6 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	case due.Days > 0 || due.Months > 0:
 		return sweepInterval, nil
 	default:
-		return min(max(time.Duration(due.Microseconds)*time.Microsecond, sweepAtMost), sweepInterval), nil
+		return min(max(time.Duration(due.Microseconds)*time.Microsecond, minSweepInterval), sweepInterval), nil
 	}
 }

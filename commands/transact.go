@@ -99,25 +99,25 @@ const beginTransactSQL = "begin isolation level read committed; set local lock_t
 
 func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*publish.Staged) (result TransactionResult, err error) {
 	select {
-	case b.transactions <- struct{}{}:
-		defer func() { <-b.transactions }()
+	case b.transactSemaphore <- struct{}{}:
+		defer func() { <-b.transactSemaphore }()
 	case <-ctx.Done():
 		return result, ctx.Err()
 	}
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
-	var in inputOutcome
+	var in ackAndCommitOutcome
 	err = pgx.BeginTxFunc(ctx, b.env.Pool, pgx.TxOptions{BeginQuery: beginTransactSQL}, func(tx pgx.Tx) (err error) {
-		if in, err = b.consumeInputs(ctx, tx, t); err != nil || in.alreadyAppliedErr != nil {
+		if in, err = b.applyAcksAndCommits(ctx, tx, t); err != nil || in.alreadyAppliedErr != nil {
 			return stmt.NotExecuted(err)
 		}
-		result, err = cancelAndWrite(ctx, tx, t, staged, in.cause)
+		result, err = cancelAndPublish(ctx, tx, t, staged, in.cause)
 		return err
 	})
 	if err != nil {
 		return TransactionResult{}, eventstore.FromPg(err)
 	}
-	for _, notify := range in.committed {
+	for _, notify := range in.afterCommit {
 		notify()
 	}
 	result.Duplicate = in.alreadyAppliedErr != nil
@@ -136,9 +136,9 @@ func allDuplicates(results []PublishResult) (repeated bool) {
 	return repeated
 }
 
-// writeAll writes the publishes of a transaction. If all its messages are duplicates, it ignores a version conflict
+// writePublishes writes the publishes of a transaction. If all its messages are duplicates, it ignores a version conflict
 // from a request that only checks versions, because the versions matched when the messages were first stored.
-func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged []*publish.Staged, cause eventstore.MessageID) ([]PublishResult, error) {
+func writePublishes(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged []*publish.Staged, cause eventstore.MessageID) ([]PublishResult, error) {
 	var (
 		results  = make([]PublishResult, len(staged))
 		conflict error
@@ -159,16 +159,16 @@ func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged 
 	return results, conflict
 }
 
-// inputOutcome is the outcome of a transaction's acks and commits.
-type inputOutcome struct {
-	fresh             bool  // at least one ack or commit took effect in this transaction
+// ackAndCommitOutcome is the outcome of a transaction's acks and commits.
+type ackAndCommitOutcome struct {
+	newlyApplied      bool  // at least one ack or commit took effect in this transaction
 	alreadyAppliedErr error // identifies an ack or commit that had already been applied
-	committed         []func()
+	afterCommit       []func()
 	cause             eventstore.MessageID // the consumed message, as default CausedBy of the publishes; 0: none
 }
 
-// hasAutoCause reports whether the transaction publishes, and consumes exactly one message.
-func (t *Transaction) hasAutoCause() bool {
+// canInferCausedBy reports whether the transaction publishes, and consumes exactly one message.
+func (t *Transaction) canInferCausedBy() bool {
 	switch {
 	case t.NoAutoCause || len(t.Publish) == 0 || len(t.Ack)+len(t.Commit) != 1:
 		return false
@@ -179,8 +179,8 @@ func (t *Transaction) hasAutoCause() bool {
 	}
 }
 
-func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in inputOutcome, err error) {
-	automatic := t.hasAutoCause()
+func (b Broker) applyAcksAndCommits(ctx context.Context, tx pgx.Tx, t Transaction) (in ackAndCommitOutcome, err error) {
+	automatic := t.canInferCausedBy()
 	for i, req := range t.Ack {
 		acked, committed, err := b.deliverer.AckIn(ctx, tx, req)
 		if err != nil {
@@ -193,23 +193,23 @@ func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in
 		if acked.AlreadySettled > 0 {
 			in.alreadyAppliedErr = withFieldPrefix("ack", i, eventstore.NewError(eventstore.AlreadySettled, "Some of the messages were acknowledged before."))
 		}
-		in.fresh, in.committed = in.fresh || acked.Settled > 0, append(in.committed, committed)
+		in.newlyApplied, in.afterCommit = in.newlyApplied || acked.Settled > 0, append(in.afterCommit, committed)
 		if automatic {
 			receipt, _ := eventstore.ParseReceipt(req.Receipts[0]) // cannot fail: the ack has validated it
 			in.cause = receipt.Message
 		}
 	}
 	for i, c := range t.Commit {
-		moved, last, err := c.run(ctx, tx, automatic)
+		moved, last, err := c.advancePoint(ctx, tx, automatic)
 		if err != nil {
 			return in, withFieldPrefix("commit", i, err)
 		}
 		if !moved {
 			in.alreadyAppliedErr = withFieldPrefix("commit", i, eventstore.NewError(eventstore.PointMoved, "The offsets were committed before."))
 		}
-		in.fresh, in.cause = in.fresh || moved, last
+		in.newlyApplied, in.cause = in.newlyApplied || moved, last
 	}
-	if in.fresh {
+	if in.newlyApplied {
 		return in, in.alreadyAppliedErr
 	}
 	return in, nil

@@ -26,8 +26,8 @@ func (e *ArgumentError) Error() string { return e.Name + " " + e.Rule }
 // Queue translates the arguments of a queue, whose integers must be int64. fallback is the channel of its
 // dead-letter exchange, which may not exist yet, or "".
 func Queue(vhost string, arguments map[string]any) (channel spec.ChannelSpec, fallback string, invalid *ArgumentError) {
-	s := settings{arguments: maps.Clone(arguments)}
-	channel, fallback = s.queue(vhost)
+	s := argumentParser{arguments: maps.Clone(arguments)}
+	channel, fallback = s.translateQueue(vhost)
 	if len(s.invalid) > 0 {
 		invalid = &s.invalid[0]
 	}
@@ -84,15 +84,17 @@ const (
 	highPriority        = 5 // quorum queues treat this and all higher priorities alike
 )
 
-// settings consumes the arguments of a queue. An invalid argument is recorded and counts as absent.
-type settings struct {
+// argumentParser consumes the arguments of a queue. An invalid argument is recorded and counts as absent.
+type argumentParser struct {
 	arguments map[string]any // the arguments not yet translated
 	invalid   []ArgumentError
 }
 
-func (s *settings) fail(name, rule string) { s.invalid = append(s.invalid, ArgumentError{name, rule}) }
+func (s *argumentParser) fail(name, rule string) {
+	s.invalid = append(s.invalid, ArgumentError{name, rule})
+}
 
-func takeArgument[T any](s *settings, name, rule string) *T {
+func takeArgument[T any](s *argumentParser, name, rule string) *T {
 	value := s.arguments[name]
 	delete(s.arguments, name)
 	if v, ok := value.(T); ok {
@@ -104,9 +106,11 @@ func takeArgument[T any](s *settings, name, rule string) *T {
 	return nil
 }
 
-func (s *settings) text(name string) *string { return takeArgument[string](s, name, "must be a text") }
+func (s *argumentParser) takeText(name string) *string {
+	return takeArgument[string](s, name, "must be a text")
+}
 
-func (s *settings) number(name string, least, most int64) *int64 {
+func (s *argumentParser) takeNumber(name string, least, most int64) *int64 {
 	rule := fmt.Sprintf("must be a number from %d to %d", least, most)
 	n := takeArgument[int64](s, name, rule)
 	if n != nil && (*n < least || *n > most) {
@@ -116,17 +120,17 @@ func (s *settings) number(name string, least, most int64) *int64 {
 	return n
 }
 
-func (s *settings) milliseconds(name string, least int64) *spec.Duration {
-	n := s.number(name, least, check.MaxAhead.Milliseconds())
+func (s *argumentParser) takeMilliseconds(name string, least int64) *spec.Duration {
+	n := s.takeNumber(name, least, check.MaxAhead.Milliseconds())
 	if n == nil {
 		return nil
 	}
 	return new(spec.Duration(time.Duration(max(*n, 1)) * time.Millisecond)) // at least 1 ms, because 0 would mean no limit in Leat
 }
 
-// timeout reads a processing timeout. RabbitMQ does not validate this argument, so another kind of value is no error, and
+// takeTimeout reads a processing timeout. RabbitMQ does not validate this argument, so another kind of value is no error, and
 // stays untranslated. Clients use 0 or a huge number for no timeout.
-func (s *settings) timeout(name string) *spec.Duration {
+func (s *argumentParser) takeTimeout(name string) *spec.Duration {
 	n, ok := s.arguments[name].(int64)
 	if !ok || n < 0 {
 		return nil
@@ -138,36 +142,36 @@ func (s *settings) timeout(name string) *spec.Duration {
 	return new(spec.Duration(max(time.Duration(n)*time.Millisecond, check.MinLease)))
 }
 
-// length reads a queue length limit. In Leat 0 means unlimited, so a limit of 0 is stored as 1, and leat_core.excess
+// takeLengthLimit reads a queue length limit. In Leat 0 means unlimited, so a limit of 0 is stored as 1, and leat_core.excess
 // checks the original argument.
-func (s *settings) length(name string) *int64 {
-	n := s.number(name, 0, math.MaxInt64)
+func (s *argumentParser) takeLengthLimit(name string) *int64 {
+	n := s.takeNumber(name, 0, math.MaxInt64)
 	if n == nil {
 		return nil
 	}
 	return new(min(max(*n, 1), 1<<53))
 }
 
-func (s *settings) queue(vhost string) (c spec.ChannelSpec, fallback string) {
-	kind := *cmp.Or(s.text("x-queue-type"), new("classic"))
+func (s *argumentParser) translateQueue(vhost string) (c spec.ChannelSpec, fallback string) {
+	kind := *cmp.Or(s.takeText("x-queue-type"), new("classic"))
 	switch kind {
 	case "stream":
-		c.Kind, c.Policy.Retention = catalog.Stream, s.retention()
+		c.Kind, c.Policy.Retention = catalog.Stream, s.translateRetention()
 		return c, ""
 	case "classic", "quorum":
 	default:
 		s.fail("x-queue-type", "must be classic, quorum or stream")
 	}
-	s.policy(&c.Policy, kind)
-	fallback = s.deadLetters(&c.Policy, Prefix(vhost))
+	s.translatePolicy(&c.Policy, kind)
+	fallback = s.translateDeadLetters(&c.Policy, Prefix(vhost))
 	return c, fallback
 }
 
-// policy translates the arguments of a queue. The defaults are those of RabbitMQ.
-func (s *settings) policy(p *spec.PolicyPatch, kind string) {
+// translatePolicy translates the arguments of a queue. The defaults are those of RabbitMQ.
+func (s *argumentParser) translatePolicy(p *spec.PolicyPatch, kind string) {
 	takeArgument[bool](s, "x-single-active-consumer", "must be true or false") // only validated here; AMQP consumers read it from the stored arguments
 	p.MaxDeliveries = new(0)
-	if limit := s.number("x-delivery-limit", math.MinInt64, math.MaxInt64); limit != nil && *limit >= 0 {
+	if limit := s.takeNumber("x-delivery-limit", math.MinInt64, math.MaxInt64); limit != nil && *limit >= 0 {
 		p.MaxDeliveries = new(int(min(*limit, maxDeliveryLimit)) + 1) // RabbitMQ counts redeliveries, not deliveries
 	} else if limit == nil && kind == "quorum" {
 		p.MaxDeliveries = new(21)
@@ -175,18 +179,18 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 	if p.MaxPriority = new(0); kind == quorum {
 		p.MaxPriority = new(highPriority)
 	}
-	if most := s.number("x-max-priority", 0, check.AMQPPriority); most != nil {
+	if most := s.takeNumber("x-max-priority", 0, check.AMQPPriority); most != nil {
 		p.MaxPriority = new(max(int(*most), 1)) // in RabbitMQ, a maximum of 0 still gives two priority levels
 	}
-	p.MessageTTL = s.milliseconds("x-message-ttl", 0)
-	p.DeleteAfter = s.milliseconds("x-expires", 1)
-	p.ProcessingTimeout = s.timeout("x-consumer-timeout")
+	p.MessageTTL = s.takeMilliseconds("x-message-ttl", 0)
+	p.DeleteAfter = s.takeMilliseconds("x-expires", 1)
+	p.ProcessingTimeout = s.takeTimeout("x-consumer-timeout")
 	p.DeadLetterRetention = new(deadLetterRetention)
-	p.Limit.Messages, p.Limit.Bytes = s.length("x-max-length"), s.length("x-max-length-bytes")
+	p.Limit.Messages, p.Limit.Bytes = s.takeLengthLimit("x-max-length"), s.takeLengthLimit("x-max-length-bytes")
 	if p.Limit.Messages != nil || p.Limit.Bytes != nil {
 		p.Limit.Overflow = new("dropOldest")
 	}
-	switch overflow := s.text("x-overflow"); {
+	switch overflow := s.takeText("x-overflow"); {
 	case overflow == nil || *overflow == "drop-head":
 	case *overflow == "reject-publish" || *overflow == "reject-publish-dlx":
 		p.Limit.Overflow = new("reject")
@@ -195,10 +199,10 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 	}
 }
 
-// retention translates the arguments of a stream.
-func (s *settings) retention() (r spec.RetentionPatch) {
-	r.Bytes = s.number("x-max-length-bytes", 0, 1<<53)
-	if text := s.text("x-max-age"); text != nil {
+// translateRetention translates the arguments of a stream.
+func (s *argumentParser) translateRetention() (r spec.RetentionPatch) {
+	r.Bytes = s.takeNumber("x-max-length-bytes", 0, 1<<53)
+	if text := s.takeText("x-max-age"); text != nil {
 		age, ok := ParseAge(*text)
 		if !ok {
 			s.fail("x-max-age", "must be an age such as 7D")
@@ -208,9 +212,9 @@ func (s *settings) retention() (r spec.RetentionPatch) {
 	return r
 }
 
-// deadLetters returns where the dead letters of a queue go. That channel may be declared later.
-func (s *settings) deadLetters(p *spec.PolicyPatch, prefix string) (fallback string) {
-	to, key := s.text("x-dead-letter-exchange"), s.text("x-dead-letter-routing-key")
+// translateDeadLetters returns where the dead letters of a queue go. That channel may be declared later.
+func (s *argumentParser) translateDeadLetters(p *spec.PolicyPatch, prefix string) (fallback string) {
+	to, key := s.takeText("x-dead-letter-exchange"), s.takeText("x-dead-letter-routing-key")
 	switch {
 	case to == nil && key != nil:
 		s.fail("x-dead-letter-routing-key", "goes with x-dead-letter-exchange only")

@@ -29,7 +29,7 @@ func ResourceOf(vhost, channel string, c spec.ChannelSpec) Resource {
 	if !d.Exchange {
 		r.Type = QueueType(d.Arguments)
 	} else if d.Arguments[delayedKey] != nil {
-		r.Type = delayedType
+		r.Type = delayedExchangeType
 	}
 	return r
 }
@@ -37,7 +37,7 @@ func ResourceOf(vhost, channel string, c spec.ChannelSpec) Resource {
 // BindingOf describes a link as a binding, if it is one.
 func BindingOf(l spec.LinkSpec, from, to Address) (b Binding, ok bool) {
 	b = Binding{
-		Source: from.Name, VHost: from.VHost, Destination: to.Name, DestinationType: to.noun(),
+		Source: from.Name, VHost: from.VHost, Destination: to.Name, DestinationType: to.resourceKind(),
 		RoutingKey: *cmp.Or(l.Match.Pattern, new("")), Arguments: map[string]json.RawMessage{},
 	}
 	if len(l.Match.Headers) > 0 && json.Unmarshal(l.Match.Headers, &b.Arguments) == nil && b.Arguments != nil {

@@ -36,12 +36,12 @@ type singleVHostExport struct {
 
 type converter struct {
 	file
-	vhostOverride string // virtual host that replaces those of the file, or ""
-	current       spec.Configuration
-	result        spec.Configuration
-	holders       Holders
-	links         map[string]bool
-	notes         map[string][]string
+	vhostOverride      string // virtual host that replaces those of the file, or ""
+	current            spec.Configuration
+	result             spec.Configuration
+	channelNameHolders Holders
+	seenLinks          map[string]bool
+	objectsByWarning   map[string][]string
 }
 
 // Convert translates a RabbitMQ definitions file into a Leat configuration. It also returns warnings about everything
@@ -60,7 +60,7 @@ func Convert(data []byte) (spec.Configuration, []string, error) {
 // settings, and existing users keep their roles. If vhost is set, everything except users and permissions is imported
 // into that virtual host. Otherwise an export of a single virtual host is imported into the host that it names.
 func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, []string, error) {
-	c := converter{vhostOverride: vhost, current: current, holders: Holders{}, links: map[string]bool{}, notes: map[string][]string{}}
+	c := converter{vhostOverride: vhost, current: current, channelNameHolders: Holders{}, seenLinks: map[string]bool{}, objectsByWarning: map[string][]string{}}
 	if err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\uFEFF")), &c.file); err != nil {
 		if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(strings.TrimPrefix(wrong.Field, "Definitions."), "single."), "the file"), wrong.Value)
@@ -71,28 +71,28 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 		return c.result, nil, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
 	}
 	c.result.Channels, c.result.VHosts = map[string]spec.ChannelSpec{}, map[string]spec.VHostSpec{}
-	c.holders.Add(current.Channels)
+	c.channelNameHolders.Add(current.Channels)
 	for _, l := range current.Links {
-		c.links[l.Name()] = true
+		c.seenLinks[l.Name()] = true
 	}
-	c.singleVHost()
+	c.importSingleVHost()
 	if vhost == "" {
-		c.vhosts()
-		c.users()
+		c.importVHosts()
+		c.importUsers()
 	}
-	c.policies()
-	c.holders.Reserve(maps.Keys(current.VHosts))
-	c.holders.Reserve(maps.Keys(c.result.VHosts))
+	c.importPolicies()
+	c.channelNameHolders.Reserve(maps.Keys(current.VHosts))
+	c.channelNameHolders.Reserve(maps.Keys(c.result.VHosts))
 	for _, e := range c.Exchanges {
-		c.exchange(e)
+		c.importExchange(e)
 	}
 	for _, q := range c.Queues {
-		c.queue(q)
+		c.importQueue(q)
 	}
 	for _, b := range c.Bindings {
-		c.link(b)
+		c.importBinding(b)
 	}
-	c.fallbacks()
+	c.resolveFallbacks()
 	for _, p := range c.Parameters {
 		c.warn(p.Component+" has no equivalent", "parameter "+p.Name)
 	}
@@ -106,12 +106,14 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 }
 
 // warn records a warning about something that is lost or converted in the import.
-func (c *converter) warn(text, about string) { c.notes[text] = append(c.notes[text], about) }
+func (c *converter) warn(text, about string) {
+	c.objectsByWarning[text] = append(c.objectsByWarning[text], about)
+}
 
 // warnings returns one line per warning, with all the objects that it applies to.
 func (c *converter) warnings() (lines []string) {
-	for _, text := range slices.Sorted(maps.Keys(c.notes)) {
-		lines = append(lines, strings.Join(slices.Compact(c.notes[text]), ", ")+": "+text)
+	for _, text := range slices.Sorted(maps.Keys(c.objectsByWarning)) {
+		lines = append(lines, strings.Join(slices.Compact(c.objectsByWarning[text]), ", ")+": "+text)
 	}
 	return lines
 }
@@ -125,19 +127,19 @@ func (c *converter) targetVHost(vhost string) string {
 	return cmp.Or(c.vhostOverride, vhost, c.VHostName, "/")
 }
 
-// label describes an object for use in warnings.
-func label(noun, name, vhost string) string {
+// warningLabel describes an object for use in warnings.
+func warningLabel(noun, name, vhost string) string {
 	if Prefix(vhost) == "" {
 		return noun + " " + name
 	}
 	return noun + " " + name + " in " + vhost
 }
 
-func (a Address) label() string { return label(a.noun(), a.Name, a.VHost) }
+func (a Address) warningLabel() string { return warningLabel(a.resourceKind(), a.Name, a.VHost) }
 
 // ExchangeType returns the type by which an exchange routes, or "" if Leat has no such type.
 func ExchangeType(declared string, arguments map[string]any) string {
-	if declared == delayedType {
+	if declared == delayedExchangeType {
 		declared, _ = arguments[delayedKey].(string)
 	}
 	if !slices.Contains([]string{catalog.Direct, catalog.Fanout, catalog.Topic, catalog.Headers}, declared) {
@@ -146,62 +148,62 @@ func ExchangeType(declared string, arguments map[string]any) string {
 	return declared
 }
 
-const delayedType = "x-delayed-message"
+const delayedExchangeType = "x-delayed-message"
 
-func (c *converter) exchange(e Resource) {
+func (c *converter) importExchange(e Resource) {
 	at, arguments := c.address(e.VHost, e.Name, true), ParseArguments(e.Arguments)
 	of := ExchangeType(e.Type, arguments)
 	if of == "" {
-		c.warn("type "+e.Type+" has no equivalent, and neither have its bindings", at.label())
+		c.warn("type "+e.Type+" has no equivalent, and neither have its bindings", at.warningLabel())
 		return
 	}
 	if of == e.Type {
 		delete(arguments, delayedKey)
 	}
 	if e.Type = of; e.Name != "" {
-		c.channel(at, e, arguments)
+		c.addChannel(at, e, arguments)
 	}
 }
 
-func (c *converter) queue(q Resource) {
+func (c *converter) importQueue(q Resource) {
 	at, arguments := c.address(q.VHost, q.Name, false), map[string]any{}
 	maps.Copy(arguments, ParseArguments(q.Arguments))
 	if _, known := queueTypes[q.Type]; !known {
 		q.Type = ""
 	}
 	if !q.AutoDelete && (q.Durable == nil || *q.Durable) {
-		q.Type = cmp.Or(q.Type, c.vhost(at.VHost).DefaultQueueType)
+		q.Type = cmp.Or(q.Type, c.ensureVHost(at.VHost).DefaultQueueType)
 	}
 	if arguments[queueTypeKey] == nil && cmp.Or(q.Type, classic) != classic {
 		arguments[queueTypeKey] = q.Type
 	}
-	s := settings{arguments: maps.Clone(arguments)}
-	s.queue(at.VHost)
+	s := argumentParser{arguments: maps.Clone(arguments)}
+	s.translateQueue(at.VHost)
 	for _, invalid := range s.invalid {
-		c.warn(invalid.Name+" was left out: "+invalid.Rule, at.label())
+		c.warn(invalid.Name+" was left out: "+invalid.Rule, at.warningLabel())
 	}
 	for name := range s.arguments {
 		if name = strings.TrimPrefix(name, "x-"); !slices.Contains(ignoredKeys, name) {
-			c.warn(name+" has no equivalent", at.label())
+			c.warn(name+" has no equivalent", at.warningLabel())
 		}
 	}
 	q.Type = ""
-	c.channel(at, q, arguments)
+	c.addChannel(at, q, arguments)
 }
 
-// channel adds a channel without the effects of policies, which are added when the configuration is applied.
-func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
-	name, exists := c.holders.Resolve(at)
+// addChannel adds a channel without the effects of policies, which are added when the configuration is applied.
+func (c *converter) addChannel(at Address, r Resource, arguments map[string]any) {
+	name, exists := c.channelNameHolders.Resolve(at)
 	switch {
-	case exists && c.holders[name].VHost != "":
+	case exists && c.channelNameHolders[name].VHost != "":
 		return
 	case len(at.Name) > eventstore.MaxLabel || !eventstore.IsName(name) || !eventstore.IsName(at.VHost):
-		c.warn("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.noun(), name))
+		c.warn("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.resourceKind(), name))
 		return
 	case !eventstore.IsName(at.preferredName()):
-		c.warn("is the channel "+name+", because a channel cannot have its usual name", at.label())
+		c.warn("is the channel "+name+", because a channel cannot have its usual name", at.warningLabel())
 	case name == at.Qualified():
-		c.warn("is the channel "+name+", because its usual name is taken", at.label())
+		c.warn("is the channel "+name+", because its usual name is taken", at.warningLabel())
 	}
 	t := VHost{}.Translate(Declaration{Address: at, Arguments: arguments, AutoDelete: r.AutoDelete})
 	made := spec.ChannelSpec{Kind: t.Kind, Type: r.Type, Policy: t.Settings}
@@ -215,23 +217,23 @@ func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
 	if len(arguments) > 0 {
 		made.AMQP.Arguments, _ = json.Marshal(arguments) // cannot fail: the values were decoded from JSON
 	}
-	c.result.Channels[name], c.holders[name] = made, Holder{at.VHost, at.Exchange, true}
+	c.result.Channels[name], c.channelNameHolders[name] = made, Holder{at.VHost, at.Exchange, true}
 }
 
-// fallbacks resolves the dead-letter or alternate exchange of each imported channel to a Leat channel name. Call it
+// resolveFallbacks resolves the dead-letter or alternate exchange of each imported channel to a Leat channel name. Call it
 // after all channels have been named.
-func (c *converter) fallbacks() {
+func (c *converter) resolveFallbacks() {
 	for _, name := range slices.Sorted(maps.Keys(c.result.Channels)) {
 		made := c.result.Channels[name]
 		d := DeclarationOf(made.AMQP.VHost, name, made)
 		to := VHost{}.Translate(d).Fallback
-		fallback, exists := c.holders.Resolve(to)
+		fallback, exists := c.channelNameHolders.Resolve(to)
 		if to.Name == "" || !eventstore.IsName(fallback) {
 			continue
 		}
 		if made.AMQP.Fallback = fallback; !exists {
-			c.holders[fallback] = Holder{VHost: to.VHost, Exchange: to.Exchange}
-			c.warn("is connected to "+to.label()+" once a client declares that", d.label())
+			c.channelNameHolders[fallback] = Holder{VHost: to.VHost, Exchange: to.Exchange}
+			c.warn("is connected to "+to.warningLabel()+" once a client declares that", d.warningLabel())
 		}
 	}
 }
@@ -239,17 +241,17 @@ func (c *converter) fallbacks() {
 // bindingEndpoint returns the channel for a binding's source or destination. It adds a built-in exchange on first use, because
 // RabbitMQ's exports do not list those.
 func (c *converter) bindingEndpoint(at Address) (string, bool) {
-	if _, exists := c.holders.Resolve(at); !exists && at.Exchange && BuiltIn(at.Name) != "" {
-		c.channel(at, Resource{Type: BuiltIn(at.Name)}, nil)
+	if _, exists := c.channelNameHolders.Resolve(at); !exists && at.Exchange && BuiltIn(at.Name) != "" {
+		c.addChannel(at, Resource{Type: BuiltIn(at.Name)}, nil)
 	}
-	return c.holders.Resolve(at)
+	return c.channelNameHolders.Resolve(at)
 }
 
-func (c *converter) link(b Binding) {
+func (c *converter) importBinding(b Binding) {
 	if b.Source == "" { // skip bindings from the default exchange, which every queue has implicitly
 		return
 	}
-	about := label("binding", b.Source+" -> "+b.Destination, b.VHost)
+	about := warningLabel("binding", b.Source+" -> "+b.Destination, b.VHost)
 	source, hasSource := c.bindingEndpoint(c.address(b.VHost, b.Source, true))
 	target, hasTarget := c.bindingEndpoint(c.address(b.VHost, b.Destination, b.DestinationType == "exchange"))
 	if !hasSource || !hasTarget {
@@ -261,10 +263,10 @@ func (c *converter) link(b Binding) {
 		c.warn("was left out: "+err.Error(), about)
 		return
 	}
-	match = Keyed(match, c.holders[source].VHost, b.RoutingKey)
+	match = Keyed(match, c.channelNameHolders[source].VHost, b.RoutingKey)
 	match.Type, match.Mode = "", strings.TrimPrefix(match.Mode, catalog.AllHeaders) // omit default values
-	if made := (spec.LinkSpec{Source: source, Target: target, Match: match}); !c.links[made.Name()] {
-		c.result.Links, c.links[made.Name()] = append(c.result.Links, made), true
+	if made := (spec.LinkSpec{Source: source, Target: target, Match: match}); !c.seenLinks[made.Name()] {
+		c.result.Links, c.seenLinks[made.Name()] = append(c.result.Links, made), true
 	}
 }
 

@@ -12,30 +12,30 @@ import (
 	"leat/eventstore/spec"
 )
 
-// vhost returns the named virtual host in the configuration being built. On first use, it copies the host's current
+// ensureVHost returns the named virtual host in the configuration being built. On first use, it copies the host's current
 // settings.
-func (c *converter) vhost(name string) spec.VHostSpec {
+func (c *converter) ensureVHost(name string) spec.VHostSpec {
 	if _, ok := c.result.VHosts[name]; !ok {
 		c.result.VHosts[name] = c.current.VHosts[name].Clone()
 	}
 	return c.result.VHosts[name]
 }
 
-func (c *converter) vhosts() {
+func (c *converter) importVHosts() {
 	for _, v := range c.VHosts {
-		c.defaultQueueType(v.Name, cmp.Or(v.Metadata.DefaultQueueType, v.DefaultQueueType))
-		c.limits(v.Limits, "vhost "+v.Name)
+		c.setDefaultQueueType(v.Name, cmp.Or(v.Metadata.DefaultQueueType, v.DefaultQueueType))
+		c.warnAboutLimits(v.Limits, "vhost "+v.Name)
 	}
 }
 
-// singleVHost imports the virtual host's own settings from an export of a single virtual host. If that host already
+// importSingleVHost imports the virtual host's own settings from an export of a single virtual host. If that host already
 // exists, it keeps its default queue type.
-func (c *converter) singleVHost() {
+func (c *converter) importSingleVHost() {
 	name, kind := c.targetVHost(""), c.VHostMetadata.DefaultQueueType
 	if _, declared := c.current.VHosts[name]; !declared && (kind == quorum || kind == stream) {
-		c.defaultQueueType(name, kind)
+		c.setDefaultQueueType(name, kind)
 	}
-	c.limits(c.VHostLimits, "vhost "+name)
+	c.warnAboutLimits(c.VHostLimits, "vhost "+name)
 	homeless := slices.ContainsFunc(slices.Concat(c.Queues, c.Exchanges), func(r Resource) bool { return r.VHost == "" }) ||
 		slices.ContainsFunc(c.Policies, func(p PolicyDefinition) bool { return p.VHost == "" })
 	if homeless && c.vhostOverride == "" && c.VHostName == "" {
@@ -44,8 +44,8 @@ func (c *converter) singleVHost() {
 	}
 }
 
-func (c *converter) defaultQueueType(vhost, kind string) {
-	made := c.vhost(vhost)
+func (c *converter) setDefaultQueueType(vhost, kind string) {
+	made := c.ensureVHost(vhost)
 	switch kind {
 	case quorum, stream:
 		made.DefaultQueueType = kind
@@ -55,16 +55,16 @@ func (c *converter) defaultQueueType(vhost, kind string) {
 	c.result.VHosts[vhost] = made
 }
 
-func (c *converter) limits(limits any, about string) {
+func (c *converter) warnAboutLimits(limits any, about string) {
 	object, _ := limits.(map[string]any)
 	if list, _ := limits.([]any); len(object)+len(list) > 0 {
 		c.warn("limits have no equivalent", about)
 	}
 }
 
-func (c *converter) policies() {
+func (c *converter) importPolicies() {
 	for _, p := range c.Policies {
-		about, definition := label("policy", p.Name, p.VHost), ParseArguments(p.Definition)
+		about, definition := warningLabel("policy", p.Name, p.VHost), ParseArguments(p.Definition)
 		for key, value := range definition {
 			if rule := policyEntryError(key, value); rule != "" {
 				c.warn(key+" was left out: "+rule, about)
@@ -76,12 +76,12 @@ func (c *converter) policies() {
 		if _, invalid := newPolicy(p.Name, made); invalid != nil {
 			c.warn("was left out: "+invalid.Error(), about)
 		} else {
-			c.vhost(c.targetVHost(p.VHost)).Policies[p.Name] = made
+			c.ensureVHost(c.targetVHost(p.VHost)).Policies[p.Name] = made
 		}
 	}
 }
 
-func (c *converter) users() {
+func (c *converter) importUsers() {
 	users := map[string]spec.UserSettings{}
 	for _, u := range c.Users {
 		if _, exists := c.current.Users[u.Name]; exists {
@@ -98,33 +98,33 @@ func (c *converter) users() {
 			}
 		}
 		c.warn("passwords are left out: make a token with leat token create", about)
-		c.limits(u.Limits, about)
+		c.warnAboutLimits(u.Limits, about)
 	}
 	for _, p := range c.Permissions {
 		_, listed := users[p.User]
 		if _, exists := c.current.Users[p.User]; listed || exists {
-			c.permission(p)
+			c.importPermission(p)
 		} else {
-			c.warn("was left out, because the user is missing", label("permission of", p.User, p.VHost))
+			c.warn("was left out, because the user is missing", warningLabel("permission of", p.User, p.VHost))
 		}
 	}
 }
 
-func (c *converter) permission(p PermissionDefinition) {
-	about, patterns := label("permission of", p.User, p.VHost), []string{p.Configure, p.Write, p.Read}
+func (c *converter) importPermission(p PermissionDefinition) {
+	about, patterns := warningLabel("permission of", p.User, p.VHost), []string{p.Configure, p.Write, p.Read}
 	for op := range patterns {
-		patterns[op] = c.withoutTopics(p, Operation(op), patterns[op], about)
+		patterns[op] = c.excludeTopicRestricted(p, Operation(op), patterns[op], about)
 		if _, err := Compile(patterns[op]); err != nil {
 			c.warn(Operation(op).String()+" was left out: "+err.Error(), about)
 			patterns[op] = ""
 		}
 	}
-	c.vhost(c.targetVHost(p.VHost)).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
+	c.ensureVHost(c.targetVHost(p.VHost)).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
 }
 
-// withoutTopics narrows a permission pattern to exclude the exchanges on which a RabbitMQ topic permission restricts
+// excludeTopicRestricted narrows a permission pattern to exclude the exchanges on which a RabbitMQ topic permission restricts
 // the user. Leat has no topic permissions, and ignoring them would give the user more access than before.
-func (c *converter) withoutTopics(p PermissionDefinition, op Operation, pattern, about string) string {
+func (c *converter) excludeTopicRestricted(p PermissionDefinition, op Operation, pattern, about string) string {
 	var excluded []string
 	for _, t := range c.TopicPermissions {
 		keys := []string{".*", t.Write, t.Read}[op]

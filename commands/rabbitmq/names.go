@@ -36,7 +36,7 @@ type Address struct {
 	Exchange    bool
 }
 
-func (a Address) noun() string {
+func (a Address) resourceKind() string {
 	if a.Exchange {
 		return "exchange"
 	}
@@ -44,7 +44,9 @@ func (a Address) noun() string {
 }
 
 // String names the address as RabbitMQ's errors do.
-func (a Address) String() string { return a.noun() + " '" + a.Name + "' in vhost '" + a.VHost + "'" }
+func (a Address) String() string {
+	return a.resourceKind() + " '" + a.Name + "' in vhost '" + a.VHost + "'"
+}
 
 // preferredName is the preferred name of the channel. Other addresses may have the same one.
 func (a Address) preferredName() string {
@@ -58,20 +60,20 @@ func (a Address) preferredName() string {
 // leat_core.hold_amqp_queue relies on the same format.
 const escapedMarker = "-escaped"
 
-func (a Address) qualifier(form string) string {
+func (a Address) qualifiedNameSuffix(form string) string {
 	if Prefix(a.VHost) == "" {
-		return ".@" + a.noun() + form
+		return ".@" + a.resourceKind() + form
 	}
-	return ".@" + a.noun() + form + ":" + url.QueryEscape(a.VHost)
+	return ".@" + a.resourceKind() + form + ":" + url.QueryEscape(a.VHost)
 }
 
 // Qualified returns an unambiguous channel name for the address, with a suffix that identifies its kind and virtual
 // host. The name is percent-encoded if it has characters that are invalid in channel names.
 func (a Address) Qualified() string {
-	if name := Prefix(a.VHost) + a.Name + a.qualifier(""); eventstore.IsName(name) {
+	if name := Prefix(a.VHost) + a.Name + a.qualifiedNameSuffix(""); eventstore.IsName(name) {
 		return name
 	}
-	return Prefix(a.VHost) + strings.ReplaceAll(url.QueryEscape(a.Name), "+", "%20") + a.qualifier(escapedMarker)
+	return Prefix(a.VHost) + strings.ReplaceAll(url.QueryEscape(a.Name), "+", "%20") + a.qualifiedNameSuffix(escapedMarker)
 }
 
 // StripName removes line feeds and carriage returns, as RabbitMQ does where it declares, binds or deletes something.
@@ -103,13 +105,13 @@ func (a Address) Rivals() (vhosts []string) {
 func AddressOf(vhost, channel string, exchange bool) Address {
 	a := Address{VHost: vhost, Name: channel, Exchange: exchange}
 	if strings.Contains(channel, ".@") {
-		if text, found := strings.CutSuffix(channel, a.qualifier(escapedMarker)); found {
+		if text, found := strings.CutSuffix(channel, a.qualifiedNameSuffix(escapedMarker)); found {
 			name, err := url.PathUnescape(strings.TrimPrefix(text, Prefix(vhost)))
 			if at := (Address{vhost, name, exchange}); err == nil && at.Qualified() == channel {
 				return at
 			}
 		}
-		a.Name = strings.TrimSuffix(channel, a.qualifier(""))
+		a.Name = strings.TrimSuffix(channel, a.qualifiedNameSuffix(""))
 	}
 	if exchange && a.Name == channel {
 		a.Name = strings.TrimSuffix(channel, ExchangeSuffix)
@@ -159,12 +161,12 @@ func (h Holders) Add(channels map[string]spec.ChannelSpec) {
 // Reserve reserves each declared virtual host's name prefix for that host.
 func (h Holders) Reserve(vhosts iter.Seq[string]) {
 	for vhost := range vhosts {
-		h[reservation(vhost)] = Holder{VHost: vhost}
+		h[reservedPrefixKey(vhost)] = Holder{VHost: vhost}
 	}
 }
 
-// reservation returns the map key for a virtual host's reserved prefix. It cannot collide with a channel name.
-func reservation(vhost string) string { return "\x00" + vhost }
+// reservedPrefixKey returns the map key for a virtual host's reserved prefix. It cannot collide with a channel name.
+func reservedPrefixKey(vhost string) string { return "\x00" + vhost }
 
 // Resolve returns the channel of an address, or the name for a new one: the plain name, unless it is not valid, another address
 // holds it, or another virtual host has reserved it. An address keeps a name that it had before the reservation.
@@ -181,7 +183,7 @@ func (h Holders) Resolve(a Address) (channel string, exists bool) {
 	plain := a.preferredName()
 	_, taken := h[plain]
 	_, moved := h[a.Qualified()]
-	taken = taken || slices.ContainsFunc(a.Rivals(), func(vhost string) bool { return h[reservation(vhost)].VHost != "" })
+	taken = taken || slices.ContainsFunc(a.Rivals(), func(vhost string) bool { return h[reservedPrefixKey(vhost)].VHost != "" })
 	usable := (plain == "" || eventstore.IsName(plain)) && !strings.Contains(plain, ".@queue") && !strings.Contains(plain, ".@exchange")
 	if own(plain) || !taken && !moved && usable {
 		return plain, false

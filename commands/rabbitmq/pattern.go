@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	maxPattern   = 16 << 10
-	maxRepeated  = 2000 // maximum instructions that counted repetitions may expand to in the linear-time regexp engine
-	matchTimeout = time.Second
+	maxPatternBytes       = 16 << 10
+	maxRepeatInstructions = 2000 // maximum instructions that counted repetitions may expand to in the linear-time regexp engine
+	matchTimeout          = time.Second
 )
 
 // Pattern reports whether a regular expression matches a part of a name.
@@ -26,10 +26,10 @@ func matchNothing(string) bool { return false }
 // backtracking engine, where a timeout counts as no match. So do those with large counted repetitions, which the linear
 // engine would write out. After an error the pattern matches nothing.
 func Compile(text string) (Pattern, error) {
-	if len(text) > maxPattern || !check.Storable(text) {
-		return matchNothing, fmt.Errorf("must be text of at most %d bytes", maxPattern)
+	if len(text) > maxPatternBytes || !check.Storable(text) {
+		return matchNothing, fmt.Errorf("must be text of at most %d bytes", maxPatternBytes)
 	}
-	if tree, err := syntax.Parse(text, syntax.Perl); err == nil && expandedSize(tree) <= len(text)+maxRepeated {
+	if tree, err := syntax.Parse(text, syntax.Perl); err == nil && expandedSize(tree) <= len(text)+maxRepeatInstructions {
 		if linear, err := regexp.Compile(text); err == nil {
 			return linear.MatchString, nil
 		}

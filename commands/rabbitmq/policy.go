@@ -63,7 +63,7 @@ func policyEntryError(key string, value any) string {
 		}
 	case key == "max-age":
 		arguments[queueTypeKey] = stream
-	case key == alternateKey:
+	case key == alternateExchangeKey:
 		key = "dead-letter-exchange" // an alternate exchange is validated like a dead-letter exchange
 	}
 	arguments["x-"+key] = value

@@ -15,9 +15,9 @@ const (
 	quorum  = "quorum"
 	stream  = "stream"
 
-	queueTypeKey = "x-queue-type"
-	alternateKey = "alternate-exchange"
-	delayedKey   = "x-delayed-type"
+	queueTypeKey         = "x-queue-type"
+	alternateExchangeKey = "alternate-exchange"
+	delayedKey           = "x-delayed-type"
 
 	commonArguments = `queue-type expires message-ttl dead-letter-exchange dead-letter-routing-key max-length max-length-bytes
 		overflow single-active-consumer queue-leader-locator `
@@ -58,7 +58,7 @@ func QueueType(arguments map[string]any) string {
 // Inequivalent returns the first argument in which a declaration differs from the current one, or "". As in RabbitMQ,
 // arguments without a meaning for this type of queue or exchange are not compared.
 func Inequivalent(exchange bool, received, current map[string]any) string {
-	prefix, names := "", []string{alternateKey, delayedKey}
+	prefix, names := "", []string{alternateExchangeKey, delayedKey}
 	if !exchange {
 		if QueueType(received) != QueueType(current) {
 			return queueTypeKey
@@ -106,9 +106,9 @@ func (v VHost) Translate(d Declaration) Translation {
 	p := v.policyOf(d.Address, kind)
 	if d.Exchange {
 		t := Translation{Kind: catalog.Exchange, Policy: p.name}
-		to, own := d.Arguments[alternateKey].(string)
+		to, own := d.Arguments[alternateExchangeKey].(string)
 		if !own {
-			to, _ = p.definition[alternateKey].(string)
+			to, _ = p.definition[alternateExchangeKey].(string)
 		}
 		if to != "" && to != d.Name {
 			t.Fallback = Address{d.VHost, to, true}

@@ -16,8 +16,8 @@ const (
 	MaxPassword = 1000
 )
 
-// cost holds the argon2id cost parameters: 19 MiB of memory, and 2 passes.
-type cost struct {
+// argon2Params holds the argon2id cost parameters: 19 MiB of memory, and 2 passes.
+type argon2Params struct {
 	memory, passes uint32
 	threads        uint8
 }
@@ -27,7 +27,7 @@ const phcFormat = "$argon2id$v=19$m=%d,t=%d,p=%d$"
 // hashSemaphore is a semaphore that limits the memory used by concurrent password hashing.
 var hashSemaphore = make(chan struct{}, 2)
 
-func (c cost) hash(password string, salt []byte) []byte {
+func (c argon2Params) hash(password string, salt []byte) []byte {
 	hashSemaphore <- struct{}{}
 	defer func() { <-hashSemaphore }()
 	return argon2.IDKey([]byte(password), salt, c.passes, c.memory, c.threads, 32)
@@ -35,15 +35,15 @@ func (c cost) hash(password string, salt []byte) []byte {
 
 // HashPassword returns the hash of a password in the PHC format.
 func HashPassword(password string) string {
-	c := cost{memory: 19 << 10, passes: 2, threads: 1}
+	c := argon2Params{memory: 19 << 10, passes: 2, threads: 1}
 	salt := []byte(rand.Text()[:16])
 	encode := base64.RawStdEncoding.EncodeToString
 	return fmt.Sprintf(phcFormat, c.memory, c.passes, c.threads) + encode(salt) + "$" + encode(c.hash(password, salt))
 }
 
-// noHash is a dummy hash. CheckPassword uses it for users without a password, so that timing does not reveal whether a
+// dummyPasswordHash is a dummy hash. CheckPassword uses it for users without a password, so that timing does not reveal whether a
 // user exists.
-var noHash = fmt.Sprintf(phcFormat, 19<<10, 2, 1) + "bm9ib2R5bm9ib2R5bg$" + base64.RawStdEncoding.EncodeToString(make([]byte, 32))
+var dummyPasswordHash = fmt.Sprintf(phcFormat, 19<<10, 2, 1) + "bm9ib2R5bm9ib2R5bg$" + base64.RawStdEncoding.EncodeToString(make([]byte, 32))
 
 // CheckPassword reports whether a password matches the hash. It takes about 30 ms. An empty hash matches no password.
 func CheckPassword(hash, password string) bool {
@@ -51,10 +51,10 @@ func CheckPassword(hash, password string) bool {
 		return false
 	}
 	if hash == "" {
-		_ = CheckPassword(noHash, password)
+		_ = CheckPassword(dummyPasswordHash, password)
 		return false
 	}
-	var c cost
+	var c argon2Params
 	if _, err := fmt.Sscanf(hash, phcFormat, &c.memory, &c.passes, &c.threads); err != nil || c.passes == 0 || c.threads == 0 {
 		return false
 	}

@@ -32,16 +32,16 @@ type Coalescer[J Job] struct {
 	// Start runs a function on another goroutine, and does not wait for it.
 	Start func(func())
 
-	mu       sync.Mutex
-	queue    []*call[J]
-	items    int // total items of the queued requests
-	running  int
-	started  time.Time // when the last batch started
-	gatherer Gatherer
+	mu             sync.Mutex
+	queue          []*call[J]
+	queuedItems    int // total items of the queued requests
+	running        int
+	lastBatchStart time.Time // when the last batch started
+	gatherer       Gatherer
 }
 
-// blockedAfter is the running time after which a batch is assumed to be blocked by a lock.
-const blockedAfter = 20 * time.Millisecond
+// blockedBatchThreshold is the running time after which a batch is assumed to be blocked by a lock.
+const blockedBatchThreshold = 20 * time.Millisecond
 
 // Job is a request that can share a transaction.
 type Job interface {
@@ -51,10 +51,10 @@ type Job interface {
 
 // call is a job that waits for its result.
 type call[J Job] struct {
-	job   J
-	err   error
-	done  chan struct{}
-	taken bool // a batch has taken it; guarded by the coalescer's mu
+	job     J
+	err     error
+	done    chan struct{}
+	inBatch bool // a batch has taken it; guarded by the coalescer's mu
 }
 
 // Submit returns once the request's batch has committed. If the context ends, a request that is still queued is
@@ -70,20 +70,20 @@ func (c *Coalescer[J]) Submit(ctx context.Context, j J) error {
 	_, hasDeadline := ctx.Deadline()
 	c.mu.Lock()
 	c.queue = append(c.queue, mine)
-	c.items += items(j)
+	c.queuedItems += itemCount(j)
 	if c.running == 0 && c.gatherer.lastBatchCallers <= 1 && !hasDeadline {
 		c.running++
 		batch := c.takeBatch()
 		c.mu.Unlock()
 		c.runBatch(batch)
-		c.handOver()
+		c.finishInlineBatch()
 		return mine.err
 	}
-	if c.running == 0 || (c.running < c.Parallel && (c.items >= c.MinItems || time.Since(c.started) > blockedAfter)) {
+	if c.running == 0 || (c.running < c.Parallel && (c.queuedItems >= c.MinItems || time.Since(c.lastBatchStart) > blockedBatchThreshold)) {
 		c.running++
 		c.Start(c.runBatches)
 	}
-	c.gatherer.Came(len(c.queue), c.items >= c.MinItems)
+	c.gatherer.Came(len(c.queue), c.queuedItems >= c.MinItems)
 	c.mu.Unlock()
 
 	select {
@@ -98,12 +98,12 @@ func (c *Coalescer[J]) Submit(ctx context.Context, j J) error {
 func (c *Coalescer[J]) withdraw(mine *call[J]) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if mine.taken {
+	if mine.inBatch {
 		return
 	}
 	if i := slices.Index(c.queue, mine); i >= 0 {
 		c.queue = slices.Delete(c.queue, i, i+1)
-		c.items -= items(mine.job)
+		c.queuedItems -= itemCount(mine.job)
 	}
 }
 
@@ -119,11 +119,11 @@ func (c *Coalescer[J]) Hold() (waiting func() int, release func()) {
 	locked(c.Parallel)
 	return func() int { return locked(0) }, func() {
 		locked(1 - c.Parallel)
-		c.handOver()
+		c.finishInlineBatch()
 	}
 }
 
-func items(j Job) int {
+func itemCount(j Job) int {
 	n, _ := j.Size()
 	return n
 }
@@ -131,7 +131,7 @@ func items(j Job) int {
 // runBatches runs batch after batch until no request waits.
 func (c *Coalescer[J]) runBatches() {
 	for {
-		c.gather()
+		c.awaitMoreCallers()
 		c.mu.Lock()
 		batch := c.takeBatch()
 		c.mu.Unlock()
@@ -142,9 +142,9 @@ func (c *Coalescer[J]) runBatches() {
 	}
 }
 
-// handOver finishes a batch that a lone caller ran itself. If more requests have arrived, a new goroutine takes them
+// finishInlineBatch finishes a batch that a lone caller ran itself. If more requests have arrived, a new goroutine takes them
 // over.
-func (c *Coalescer[J]) handOver() {
+func (c *Coalescer[J]) finishInlineBatch() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queue) > 0 {
@@ -157,17 +157,17 @@ func (c *Coalescer[J]) handOver() {
 // runBatch runs a batch, and records its size and duration, which determine how long the next batch waits for callers.
 func (c *Coalescer[J]) runBatch(batch []*call[J]) {
 	start := time.Now()
-	c.do(batch)
+	c.runOrSplitBatch(batch)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.gatherer.Done(len(batch), time.Since(start))
 }
 
-// gather waits briefly for the callers of the last batch to submit their next requests.
-func (c *Coalescer[J]) gather() {
+// awaitMoreCallers waits briefly for the callers of the last batch to submit their next requests.
+func (c *Coalescer[J]) awaitMoreCallers() {
 	runtime.Gosched()
 	c.mu.Lock()
-	wait := c.gatherer.Wait(len(c.queue), c.items >= c.MinItems)
+	wait := c.gatherer.Wait(len(c.queue), c.queuedItems >= c.MinItems)
 	c.mu.Unlock()
 	wait()
 }
@@ -183,15 +183,15 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 			break
 		}
 		items, weight = items+i, weight+w
-		c.queue[n].taken = true
+		c.queue[n].inBatch = true
 		n++
 	}
 	if n == 0 {
 		c.running--
 		return nil
 	}
-	c.items -= items
-	c.started = time.Now()
+	c.queuedItems -= items
+	c.lastBatchStart = time.Now()
 	batch := c.queue[:n:n]
 	if c.queue = c.queue[n:]; len(c.queue) == 0 {
 		c.queue = nil
@@ -199,8 +199,8 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 	return batch
 }
 
-// do runs a batch. If one request made the batch fail, it runs the requests one by one.
-func (c *Coalescer[J]) do(batch []*call[J]) {
+// runOrSplitBatch runs a batch. If one request made the batch fail, it runs the requests one by one.
+func (c *Coalescer[J]) runOrSplitBatch(batch []*call[J]) {
 	err := c.runOnce(batch)
 	switch {
 	case err == nil:

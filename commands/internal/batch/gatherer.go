@@ -6,10 +6,10 @@ import (
 
 // Limits on how long a Gatherer waits.
 const (
-	gatherWaitDivisor = 4 // wait up to 1/4 of the last batch's duration
-	mergeWaitDivisor  = 2 // when merging two groups of callers, wait up to 1/2 of the last batch's duration
-	maxGatherWait     = 2 * time.Millisecond
-	mergePause        = 32 // number of Merge calls to ignore after an attempt to merge has timed out
+	gatherWaitDivisor      = 4 // wait up to 1/4 of the last batch's duration
+	mergeWaitDivisor       = 2 // when merging two groups of callers, wait up to 1/2 of the last batch's duration
+	maxGatherWait          = 2 * time.Millisecond
+	mergeSkipsAfterTimeout = 32 // number of Merge calls to ignore after an attempt to merge has timed out
 )
 
 // Gatherer keeps callers that send requests in a loop together in one batch. Callers that get their responses together
@@ -20,19 +20,19 @@ const (
 type Gatherer struct {
 	lastBatchCallers  int           // callers in the last batch
 	queuedCallers     int           // callers that queued during the last batch, to be merged with its callers
-	pause             int           // remaining Merge calls to ignore after a timeout; see mergePause
+	mergeSkipsLeft    int           // remaining Merge calls to ignore after a timeout; see mergeSkipsAfterTimeout
 	lastBatchDuration time.Duration // duration of the last batch
-	full              chan struct{} // closed when enough callers have come; nil: no batch waits
+	enoughCallers     chan struct{} // closed when enough callers have come; nil: no batch waits
 }
 
 // Wait returns a function that blocks until the expected callers have arrived or the wait times out. Call that function
 // without holding the mutex.
 func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
-	if have == 0 || have >= g.lastBatchCallers+g.queuedCallers || enough || g.full != nil {
+	if have == 0 || have >= g.lastBatchCallers+g.queuedCallers || enough || g.enoughCallers != nil {
 		return func() {}
 	}
 	full, limit := make(chan struct{}), g.lastBatchDuration/gatherWaitDivisor
-	if g.full = full; g.queuedCallers > 0 {
+	if g.enoughCallers = full; g.queuedCallers > 0 {
 		limit = g.lastBatchDuration / mergeWaitDivisor
 	}
 	timer := time.NewTimer(min(limit, maxGatherWait))
@@ -47,26 +47,26 @@ func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
 
 // Came records the number of waiting callers, and whether they fill a batch.
 func (g *Gatherer) Came(have int, enough bool) {
-	if g.full != nil && (have >= g.lastBatchCallers+g.queuedCallers || enough) {
-		close(g.full)
-		g.full = nil
+	if g.enoughCallers != nil && (have >= g.lastBatchCallers+g.queuedCallers || enough) {
+		close(g.enoughCallers)
+		g.enoughCallers = nil
 	}
 }
 
 // Begin records that a batch has started, which ends the wait for more callers.
 func (g *Gatherer) Begin() {
-	if g.full != nil && g.queuedCallers > 0 {
-		g.pause = mergePause
+	if g.enoughCallers != nil && g.queuedCallers > 0 {
+		g.mergeSkipsLeft = mergeSkipsAfterTimeout
 	}
-	g.full, g.queuedCallers = nil, 0
+	g.enoughCallers, g.queuedCallers = nil, 0
 }
 
 // Merge records how many other callers are queued just before a batch completes. The next batch then waits for both
 // groups, which would otherwise alternate, with a commit each. That wait is wasted if callers do not return promptly,
 // so merging backs off after a timeout.
 func (g *Gatherer) Merge(others int) {
-	if others > 0 && g.pause > 0 {
-		g.pause--
+	if others > 0 && g.mergeSkipsLeft > 0 {
+		g.mergeSkipsLeft--
 	} else {
 		g.queuedCallers = others
 	}

@@ -102,9 +102,9 @@ type Changed struct {
 	expiresAt *time.Time
 }
 
-// targets returns the scan destinations for changeSQL. Columns that do not apply to the change are skipped.
-func (r *Changed) targets(change Change) []any {
-	channel, link := channelFields(&r.Channel), linkFields(&r.Link)
+// scanTargets returns the scan destinations for changeSQL. Columns that do not apply to the change are skipped.
+func (r *Changed) scanTargets(change Change) []any {
+	channel, link := channelScanTargets(&r.Channel), linkScanTargets(&r.Link)
 	switch change.(type) {
 	case DeclareChannel, AlterChannel, RequireChannel:
 		clear(link)
@@ -128,12 +128,12 @@ cross join lateral (select (d.link).*) l`
 // Change makes the changes in order, in one durable transaction, and returns a result for each. If
 // one is refused or its precondition fails, none is made.
 func (d Declarations) Change(ctx context.Context, actor string, changes ...Change) ([]Changed, error) {
-	return d.change(ctx, &check.Faults{}, actor, changes...)
+	return d.applyChanges(ctx, &check.Faults{}, actor, changes...)
 }
 
-// change validates the changes, and applies them in order in one transaction. f holds any validation errors that the
+// applyChanges validates the changes, and applies them in order in one transaction. f holds any validation errors that the
 // caller has already collected.
-func (d Declarations) change(ctx context.Context, f *check.Faults, actor string, changes ...Change) ([]Changed, error) {
+func (d Declarations) applyChanges(ctx context.Context, f *check.Faults, actor string, changes ...Change) ([]Changed, error) {
 	f.Label("actor", actor)
 	requests := make([]request, len(changes))
 	for i, change := range changes {
@@ -154,24 +154,24 @@ func (d Declarations) change(ctx context.Context, f *check.Faults, actor string,
 		defer leave()
 	}
 	results := make([]Changed, len(changes))
-	defer d.announce(changes, results) // even after an error, because the changes may have committed
+	defer d.notifyLocalBroker(changes, results) // even after an error, because the changes may have committed
 	err = stmt.Run(ctx, d.db, stmt.Statement{SQL: changeSQL, Args: []any{string(list), actor}, Read: func(rows pgx.Rows) error {
 		defer rows.Close()
 		for i := 0; rows.Next(); i++ {
-			if err := rows.Scan(results[i].targets(changes[i])...); err != nil {
+			if err := rows.Scan(results[i].scanTargets(changes[i])...); err != nil {
 				return err
 			}
 		}
 		return rows.Err()
 	}})
 	if err != nil {
-		return nil, withClientField(err)
+		return nil, withAPIFieldName(err)
 	}
 	return results, nil
 }
 
-// announce tells this broker what has changed. Other brokers find out from the database.
-func (d Declarations) announce(changes []Change, results []Changed) {
+// notifyLocalBroker tells this broker what has changed. Other brokers find out from the database.
+func (d Declarations) notifyLocalBroker(changes []Change, results []Changed) {
 	for i, change := range changes {
 		switch c := change.(type) {
 		case AlterChannel:
@@ -195,10 +195,10 @@ func firstResult(results []Changed, err error) (Changed, error) {
 	return results[0], nil
 }
 
-// withClientField replaces the column name in an error with the API field name.
-func withClientField(err error) error {
+// withAPIFieldName replaces the column name in an error with the API field name.
+func withAPIFieldName(err error) error {
 	if e, ok := errors.AsType[*eventstore.Error](err); ok {
-		e.Field, e.Message = cmp.Or(policy.FieldOf[e.Field], e.Field), conflictOf(e)
+		e.Field, e.Message = cmp.Or(policy.FieldOf[e.Field], e.Field), conflictMessage(e)
 	}
 	return err
 }
@@ -208,7 +208,7 @@ type objectChange struct {
 	op           string // a verb and a noun, such as delete_user
 	name         string
 	notFoundCode eventstore.Code // error code to return if the name is not even valid
-	offset       int64           // the offset to skip, for SkipRelay and SkipMirror
+	offsetToSkip int64           // the offset to skip, for SkipRelay and SkipMirror
 }
 
 func (c objectChange) encode(f *check.Faults) request {
@@ -216,7 +216,7 @@ func (c objectChange) encode(f *check.Faults) request {
 		_, noun, _ := strings.Cut(c.op, "_")
 		f.Add(c.notFoundCode, -1, "", "There is no %s %.300q.", noun, c.name)
 	}
-	return request{"op": c.op, "name": c.name, "offset": c.offset}
+	return request{"op": c.op, "name": c.name, "offset": c.offsetToSkip}
 }
 
 // nullIfZero returns nil for the zero value, which SQL reads as null.
@@ -228,8 +228,8 @@ func nullIfZero[T comparable](value T) *T {
 	return &value
 }
 
-// interval returns a duration as SQL reads it, or nil for 0.
-func interval(d time.Duration) *string {
+// intervalOrNull returns a duration as SQL reads it, or nil for 0.
+func intervalOrNull(d time.Duration) *string {
 	if d == 0 {
 		return nil
 	}
@@ -254,9 +254,9 @@ func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data 
 	return r.position, err
 }
 
-// conflictOf returns the error message for a channel that exists with a different setting, using the API's field name
+// conflictMessage returns the error message for a channel that exists with a different setting, using the API's field name
 // and value format. Other errors keep their message.
-func conflictOf(e *eventstore.Error) string {
+func conflictMessage(e *eventstore.Error) string {
 	pg, ok := errors.AsType[*pgconn.PgError](e.Cause)
 	var (
 		name         string

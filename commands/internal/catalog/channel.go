@@ -56,14 +56,14 @@ type ChannelSpec struct {
 	Durable *eventstore.DurableStream // used only when the stream is created
 }
 
-// channelColumns is the SELECT list that channelFields scans. The last column looks up the dead-letter channel's name
+// channelColumns is the SELECT list that channelScanTargets scans. The last column looks up the dead-letter channel's name
 // again, because policy.SelectList cannot see a channel that was declared by the same statement.
 const channelColumns = `c.id, c.name, c.kind,
     case when c.kind = 'queue' then c.mode else '' end, case when c.kind = 'exchange' then c.mode else '' end,
     ` + policy.SelectList + `,
     c.declared_at, leat_core.epoch_of(c.id, c.epoch), c.amqp, coalesce(leat_core.current_name(c.dead_letter_to), '')`
 
-func channelFields(c *Channel) []any {
+func channelScanTargets(c *Channel) []any {
 	return slices.Concat([]any{&c.ID, &c.Name, &c.Kind, &c.Mode, &c.Type}, policy.Targets(&c.Policy),
 		[]any{&c.DeclaredAt, &c.Epoch, &c.AMQP, &c.Policy.DeadLetterTo})
 }

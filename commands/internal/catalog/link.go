@@ -60,11 +60,11 @@ type LinkPatch struct {
 	Enabled    *bool
 }
 
-// linkColumns is the SELECT list for a link row aliased as l, in the order in which linkFields scans it.
+// linkColumns is the SELECT list for a link row aliased as l, in the order in which linkScanTargets scans it.
 const linkColumns = `l.id, leat_core.current_name(l.source_id), leat_core.current_name(l.target_id),
     l.match, l.pattern, l.headers, coalesce(l.header_mode, ''), l.rewrite_key, l.enabled, l.declared_at`
 
-func linkFields(l *Link) []any {
+func linkScanTargets(l *Link) []any {
 	return []any{
 		&l.ID, &l.Source, &l.Target, &l.Match.Type, &l.Match.Pattern, &l.Match.Headers, &l.Match.Mode,
 		&l.RewriteKey, &l.Enabled, &l.DeclaredAt,

@@ -37,16 +37,16 @@ type MirrorTarget struct {
 // making the broker leak other variables.
 const MirrorVariable = "LEAT_MIRROR_"
 
-var mirrorTarget = regexp.MustCompile(
+var mirrorTargetPattern = regexp.MustCompile(
 	`^(nats|kafka)(\+tls)?://(?:([^:@/?#\s]+):(` + MirrorVariable + `\w+)@)?([^@/?#\s]+)/([\w.-]+)(\?.*)?$`)
 
-var mirrorMechanism = regexp.MustCompile(`^(?i:\?sasl=(SCRAM-SHA-256|SCRAM-SHA-512|PLAIN))$`)
+var mirrorSASLPattern = regexp.MustCompile(`^(?i:\?sasl=(SCRAM-SHA-256|SCRAM-SHA-512|PLAIN))$`)
 
 // ParseMirrorTarget parses a URL such as nats://host:4222/STREAM, kafka+tls://a:9092,b:9092/topic or
 // nats://user:LEAT_MIRROR_PASSWORD@host:4222/STREAM. With a user of Kafka, it may end in ?sasl=MECHANISM.
 // The error does not repeat the URL, because it may have a password.
 func ParseMirrorTarget(url string) (t MirrorTarget, err error) {
-	parts := mirrorTarget.FindStringSubmatch(url)
+	parts := mirrorTargetPattern.FindStringSubmatch(url)
 	if parts == nil || parts[1] == "nats" && strings.Contains(parts[6], ".") {
 		return t, errors.New("must be like nats://host:4222/STREAM or kafka://host:9092/topic. Instead of a password, it has the name " +
 			"of a variable in the environment of the broker: nats://user:" + MirrorVariable + "PASSWORD@host:4222/STREAM")
@@ -55,7 +55,7 @@ func ParseMirrorTarget(url string) (t MirrorTarget, err error) {
 		Kafka: parts[1] == "kafka", TLS: parts[2] != "", User: parts[3], Variable: parts[4], Hosts: strings.Split(parts[5], ","), Name: parts[6],
 	}
 	if parts[7] != "" {
-		option := mirrorMechanism.FindStringSubmatch(parts[7])
+		option := mirrorSASLPattern.FindStringSubmatch(parts[7])
 		if option == nil || !t.Kafka || t.User == "" {
 			return MirrorTarget{}, errors.New("can have only one option, for a user of Kafka: ?sasl=scram-sha-256, ?sasl=scram-sha-512 or ?sasl=plain")
 		}
@@ -71,7 +71,7 @@ func (d Declarations) DeclareMirror(ctx context.Context, actor string, spec Mirr
 	if spec.Stream != "" {
 		f.Name("stream", spec.Stream)
 	}
-	f.Text(-1, "target", spec.Target, maxMirrorTarget)
+	f.Text(-1, "target", spec.Target, maxMirrorURLBytes)
 	if _, err := ParseMirrorTarget(spec.Target); err != nil {
 		f.Invalid(-1, "target", "%s", err)
 	}
@@ -81,13 +81,13 @@ func (d Declarations) DeclareMirror(ctx context.Context, actor string, spec Mirr
 	} else if spec.Earliest {
 		from = "earliest"
 	}
-	r, err := firstResult(d.change(ctx, &f, actor, request{
+	r, err := firstResult(d.applyChanges(ctx, &f, actor, request{
 		"op": "declare_mirror", "name": spec.Name, "stream": spec.Stream, "target": spec.Target, "from": from,
 	}))
 	return r.Created, err
 }
 
-const maxMirrorTarget = 2000 // maximum length of a target URL, in bytes
+const maxMirrorURLBytes = 2000 // maximum length of a target URL, in bytes
 
 // DeleteMirror stops a mirror for good. What it has copied stays at the target.
 func (d Declarations) DeleteMirror(ctx context.Context, actor, name string) error {
@@ -98,6 +98,6 @@ func (d Declarations) DeleteMirror(ctx context.Context, actor, name string) erro
 // SkipMirror makes a mirror skip its next message, which must have this offset. Use it to resume a mirror that has
 // stopped at a message that the target rejects.
 func (d Declarations) SkipMirror(ctx context.Context, actor, name string, offset int64) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "skip_mirror", name: name, notFoundCode: eventstore.MirrorNotFound, offset: offset})
+	_, err := d.Change(ctx, actor, objectChange{op: "skip_mirror", name: name, notFoundCode: eventstore.MirrorNotFound, offsetToSkip: offset})
 	return err
 }

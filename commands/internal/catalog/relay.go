@@ -28,9 +28,9 @@ const RelayEvery = time.Second
 
 // Minimum and maximum polling interval of a relay.
 const (
-	minRelayInterval = 10 * time.Millisecond
-	maxRelayInterval = time.Hour
-	maxRelayName     = 200 // in bytes; leaves room for the prefix that the log adds
+	minRelayInterval  = 10 * time.Millisecond
+	maxRelayInterval  = time.Hour
+	maxRelayNameBytes = 200 // in bytes; leaves room for the prefix that the log adds
 )
 
 // This is not an SQL function, because it needs the session's search path, which Leat's functions override.
@@ -45,7 +45,7 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 	spec.Every = cmp.Or(spec.Every, RelayEvery)
 	var f check.Faults
 	f.Name("name", spec.Name)
-	f.Text(-1, "name", spec.Name, maxRelayName)
+	f.Text(-1, "name", spec.Name, maxRelayNameBytes)
 	f.Text(-1, "schema", spec.Schema, check.MaxLabel)
 	f.Text(-1, "table", spec.Table, check.MaxLabel)
 	f.Name("channel", spec.Channel)
@@ -61,9 +61,9 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 			return false, err
 		}
 	}
-	r, err := firstResult(d.change(ctx, &f, actor, request{
+	r, err := firstResult(d.applyChanges(ctx, &f, actor, request{
 		"op": "declare_relay", "name": spec.Name, "schema": spec.Schema, "table": spec.Table, "channel": spec.Channel, "key": spec.Key,
-		"remove": spec.Remove, "every": interval(spec.Every), "latest": spec.Latest,
+		"remove": spec.Remove, "every": intervalOrNull(spec.Every), "latest": spec.Latest,
 	}))
 	return r.Created, err
 }
@@ -72,13 +72,13 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 func (d Declarations) DeleteRelay(ctx context.Context, actor, name string) error {
 	var f check.Faults
 	f.Name("name", name)
-	_, err := d.change(ctx, &f, actor, objectChange{op: "delete_relay", name: name, notFoundCode: eventstore.RelayNotFound})
+	_, err := d.applyChanges(ctx, &f, actor, objectChange{op: "delete_relay", name: name, notFoundCode: eventstore.RelayNotFound})
 	return err
 }
 
 // SkipRelay skips the next row, which must have this offset. Use it to resume a relay that has stopped at a row that
 // the channel rejects. A relay that deletes rows deletes this row too.
 func (d Declarations) SkipRelay(ctx context.Context, actor, name string, offset int64) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "skip_relay", name: name, notFoundCode: eventstore.RelayNotFound, offset: offset})
+	_, err := d.Change(ctx, actor, objectChange{op: "skip_relay", name: name, notFoundCode: eventstore.RelayNotFound, offsetToSkip: offset})
 	return err
 }

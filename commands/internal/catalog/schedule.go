@@ -28,8 +28,8 @@ type ScheduleSpec struct {
 	TTL         time.Duration
 }
 
-// scheduleHeaders is the space reserved for the headers that the broker adds to a schedule's messages.
-const scheduleHeaders = 1 << 10
+// reservedHeaderBytes is the space reserved for the headers that the broker adds to a schedule's messages.
+const reservedHeaderBytes = 1 << 10
 
 // DeclareSchedule makes a schedule, or gives an existing one these settings. The messages have the user that declared
 // it as their actor.
@@ -54,7 +54,7 @@ func (d Declarations) DeclareSchedule(ctx context.Context, actor string, spec Sc
 	r, err := firstResult(d.Change(ctx, actor, request{
 		"op": "declare_schedule", "name": spec.Name, "channel": spec.Channel, "cron": spec.Cron, "zone": spec.Zone,
 		"routing_key": spec.RoutingKey, "payload": spec.Payload, "content_type": spec.ContentType, "headers": spec.Headers,
-		"priority": spec.Priority, "ttl": interval(spec.TTL), "actor": by, "next_at": next,
+		"priority": spec.Priority, "ttl": intervalOrNull(spec.TTL), "actor": by, "next_at": next,
 	}))
 	return r.Created, err
 }
@@ -63,8 +63,8 @@ func (d Declarations) DeclareSchedule(ctx context.Context, actor string, spec Sc
 func (d Declarations) firstRun(ctx context.Context, f *check.Faults, spec ScheduleSpec) (next time.Time, err error) {
 	timetable := schedule.Check(f, spec.Cron, spec.Zone)
 	now, err := d.host.CheckMessage(ctx, d.db, f, spec)
-	if n := len(spec.Headers); n > check.MaxHeaders-scheduleHeaders && n <= check.MaxHeaders {
-		f.Add(eventstore.HeadersTooLarge, -1, "headers", "are %d bytes, more than %d", n, check.MaxHeaders-scheduleHeaders)
+	if n := len(spec.Headers); n > check.MaxHeaders-reservedHeaderBytes && n <= check.MaxHeaders {
+		f.Add(eventstore.HeadersTooLarge, -1, "headers", "are %d bytes, more than %d", n, check.MaxHeaders-reservedHeaderBytes)
 	}
 	if err = cmp.Or(err, f.Err()); err != nil {
 		return next, err

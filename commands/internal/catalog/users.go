@@ -63,15 +63,15 @@ type UserPatch struct {
 // CreateUser creates a user, and returns the creation time. The first user must be an administrator who can log in.
 func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpec) (created time.Time, err error) {
 	var f check.Faults
-	if len(spec.Name) > maxUser || !userName.MatchString(spec.Name) {
-		f.Invalid(-1, "name", userRule)
+	if len(spec.Name) > maxUserNameLength || !userNamePattern.MatchString(spec.Name) {
+		f.Invalid(-1, "name", userNameRule)
 	}
 	patch := UserPatch{Role: new(cmp.Or(spec.Role, RoleApplication)), Password: &spec.Password, Permissions: &spec.Permissions, Claims: &spec.Claims}
 	changes := []Change{patch.encode(&f, request{"op": "create_user", "name": spec.Name})}
 	if spec.Token != nil {
 		changes = append(changes, createToken{User: spec.Name, Secret: *spec.Token})
 	}
-	r, err := firstResult(d.change(ctx, &f, actor, changes...))
+	r, err := firstResult(d.applyChanges(ctx, &f, actor, changes...))
 	return r.createdAt, err
 }
 
@@ -79,7 +79,7 @@ func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpe
 func (d Declarations) AlterUser(ctx context.Context, actor, name string, patch UserPatch) error {
 	var f check.Faults
 	user := objectChange{op: "alter_user", name: name, notFoundCode: eventstore.UserNotFound}.encode(&f)
-	_, err := d.change(ctx, &f, actor, patch.encode(&f, user))
+	_, err := d.applyChanges(ctx, &f, actor, patch.encode(&f, user))
 	return err
 }
 
@@ -89,13 +89,13 @@ func (d Declarations) DeleteUser(ctx context.Context, actor, name string) error 
 	return err
 }
 
-// maxUser is the maximum length of a user name. It leaves room for the client name in an actor (user/client).
-const maxUser = 100
+// maxUserNameLength is the maximum length of a user name. It leaves room for the client name in an actor (user/client).
+const maxUserNameLength = 100
 
-const userRule = "must be 1 to 100 letters, digits and any of . _ - @, the first one a letter or digit"
+const userNameRule = "must be 1 to 100 letters, digits and any of . _ - @, the first one a letter or digit"
 
 // A user name has no slash, because actors are logged as user/client.
-var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]*$`)
+var userNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]*$`)
 
 // encode validates the patch, and adds it to a request.
 func (p UserPatch) encode(f *check.Faults, r request) request {
@@ -170,7 +170,7 @@ func (c createToken) encode(f *check.Faults) request {
 	}
 	return request{
 		"op": "create_token", "name": c.Secret.ID, "user": check.ToStorable(c.User), "digest": access.Digest(c.Secret),
-		"label": c.Label, "ttl": interval(c.TTL),
+		"label": c.Label, "ttl": intervalOrNull(c.TTL),
 	}
 }
 

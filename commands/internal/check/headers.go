@@ -13,15 +13,15 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// maxLevels is the maximum nesting depth of headers, and of AMQP tables.
-const maxLevels = 32
+// maxHeaderDepth is the maximum nesting depth of headers, and of AMQP tables.
+const maxHeaderDepth = 32
 
 var (
-	errHeadersShape    = errors.New("must be a JSON object")
-	errHeadersLevels   = errors.New("must not have more than 32 levels")
-	errHeadersExpanded = errors.New("must not exceed 32 KiB with their numbers written out in full")
-	errHeadersNUL      = errors.New("must not contain NUL")
-	errHeadersNumber   = errors.New("has a number that is out of the range of a double")
+	errHeadersNotObject     = errors.New("must be a JSON object")
+	errHeadersTooDeep       = errors.New("must not have more than 32 levels")
+	errHeadersJSONBTooLarge = errors.New("must not exceed 32 KiB with their numbers written out in full")
+	errHeadersNUL           = errors.New("must not contain NUL")
+	errHeadersNumber        = errors.New("has a number that is out of the range of a double")
 )
 
 var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
@@ -37,12 +37,12 @@ func Headers(raw json.RawMessage) error {
 	from.Reset(bytes.NewBuffer(raw))
 	escapes := bytes.IndexByte(raw, '\\') >= 0 // without an escape sequence, the JSON cannot contain NUL
 	if from.PeekKind() != jsontext.KindBeginObject {
-		return errHeadersShape
+		return errHeadersNotObject
 	}
 	for size := len(raw); ; {
 		token, err := from.ReadToken()
 		if err != nil {
-			return fmt.Errorf("%w: %s", errHeadersShape, strings.TrimPrefix(err.Error(), "jsontext: "))
+			return fmt.Errorf("%w: %s", errHeadersNotObject, strings.TrimPrefix(err.Error(), "jsontext: "))
 		}
 		if escapes || token.Kind() == jsontext.KindNumber {
 			if err := checkToken(token); err != nil {
@@ -50,17 +50,17 @@ func Headers(raw json.RawMessage) error {
 			}
 		}
 		if token.Kind() == jsontext.KindNumber {
-			more := expansion(token.String())
+			more := extraBytesInJSONB(token.String())
 			if size += more; more > 0 && size > MaxHeaders {
-				return errHeadersExpanded
+				return errHeadersJSONBTooLarge
 			}
 		}
-		if from.StackDepth() > maxLevels {
-			return errHeadersLevels
+		if from.StackDepth() > maxHeaderDepth {
+			return errHeadersTooDeep
 		}
 		if from.StackDepth() == 0 { // the object ends here, and so must the text
 			if _, err := from.ReadToken(); !errors.Is(err, io.EOF) {
-				return errHeadersShape
+				return errHeadersNotObject
 			}
 			return nil
 		}
@@ -79,14 +79,14 @@ func Expansion(raw json.RawMessage) (more int) {
 			quoted = !quoted
 		case !quoted && (c == 'e' || c == 'E'):
 			end := len(raw) - len(bytes.TrimLeft(raw[i+1:], "+-0123456789"))
-			more += min(max(expansion(string(raw[i:end])), 0), maxNumber)
+			more += min(max(extraBytesInJSONB(string(raw[i:end])), 0), maxNumberDigits)
 		}
 	}
 	return min(more, MaxHeaders)
 }
 
-// expansion returns about how many bytes a number gains in jsonb, which writes no exponents.
-func expansion(number string) int {
+// extraBytesInJSONB returns about how many bytes a number gains in jsonb, which writes no exponents.
+func extraBytesInJSONB(number string) int {
 	at := strings.IndexAny(number, "eE")
 	if at < 0 {
 		return 0
@@ -108,8 +108,8 @@ func checkToken(token jsontext.Token) error {
 	return nil
 }
 
-// maxNumber limits a number's length and exponent, because jsonb stores every digit.
-const maxNumber = 400
+// maxNumberDigits limits a number's length and exponent, because jsonb stores every digit.
+const maxNumberDigits = 400
 
 // checkNumber accepts numbers in the range of a double. They may have more digits than a
 // double.
@@ -122,7 +122,7 @@ func checkNumber(text string) error {
 			return errHeadersNumber
 		}
 	}
-	if len(digits) > maxNumber || e > maxNumber || e < -maxNumber {
+	if len(digits) > maxNumberDigits || e > maxNumberDigits || e < -maxNumberDigits {
 		return errHeadersNumber
 	}
 	n, err := strconv.ParseFloat(text, 64)

@@ -41,18 +41,18 @@ func (f *Faults) HeaderSelector(field string, raw json.RawMessage) {
 		f.Invalid(-1, field, "must name a header, because {} would select all messages that have headers")
 	}
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
-		if hasEmpty(headers[name]) {
+		if containsEmptyValue(headers[name]) {
 			f.Invalid(-1, field, "must not have an empty value, as %q does", name)
 		}
 	}
 }
 
-func hasEmpty(value any) bool {
+func containsEmptyValue(value any) bool {
 	switch v := value.(type) {
 	case map[string]any:
-		return hasEmpty(slices.Collect(maps.Values(v)))
+		return containsEmptyValue(slices.Collect(maps.Values(v)))
 	case []any:
-		return len(v) == 0 || slices.ContainsFunc(v, hasEmpty)
+		return len(v) == 0 || slices.ContainsFunc(v, containsEmptyValue)
 	default:
 		return v == nil || v == ""
 	}

@@ -23,7 +23,7 @@ type planExecutor struct {
 	db            stmt.Querier // the transaction in which the embedded Declarations runs
 	actor         string
 	force         bool // delete channels with their messages
-	to            spec.Configuration
+	desired       spec.Configuration
 	current       currentCatalog
 	links         map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
 	existingLinks map[string]eventstore.LinkID  // the existing links
@@ -32,7 +32,7 @@ type planExecutor struct {
 
 func (d currentCatalog) newExecutor(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *planExecutor {
 	work := &planExecutor{
-		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, to: to, current: d,
+		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, desired: to, current: d,
 		links: map[string]spec.LinkSpec{}, existingLinks: map[string]eventstore.LinkID{}, points: map[string]spec.PointSettings{},
 	}
 	for _, s := range slices.Concat(d.Points, to.Points) {
@@ -52,14 +52,14 @@ var itemKinds = []struct {
 	kind  string
 	carry func(c *planExecutor, ctx context.Context, action string, change *spec.Change) error
 }{
-	{kindChannel, (*planExecutor).channel},
-	{kindLink, (*planExecutor).link},
-	{kindPoint, (*planExecutor).point},
-	{kindRelay, (*planExecutor).relay},
-	{kindMirror, (*planExecutor).mirror},
-	{kindSchedule, (*planExecutor).schedule},
-	{kindUser, (*planExecutor).user},
-	{kindVHost, (*planExecutor).vhost},
+	{kindChannel, (*planExecutor).applyChannel},
+	{kindLink, (*planExecutor).applyLink},
+	{kindPoint, (*planExecutor).applyPoint},
+	{kindRelay, (*planExecutor).applyRelay},
+	{kindMirror, (*planExecutor).applyMirror},
+	{kindSchedule, (*planExecutor).applySchedule},
+	{kindUser, (*planExecutor).applyUser},
+	{kindVHost, (*planExecutor).applyVHost},
 }
 
 func kindIndex(kind string) int {
@@ -77,9 +77,9 @@ type step struct {
 	change *spec.Change
 }
 
-// rank is a step's sort key. Links are deleted first, because they may conflict with new ones. New administrators are
+// sortKey is a step's sort key. Links are deleted first, because they may conflict with new ones. New administrators are
 // created before old ones are deleted.
-func (s step) rank() int {
+func (s step) sortKey() int {
 	kind := kindIndex(s.change.Kind)
 	switch {
 	case slices.ContainsFunc(s.change.Settings, func(c spec.SettingChange) bool { return c.Setting == "role" && string(c.To) == `"admin"` }):
@@ -104,11 +104,11 @@ func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) 
 			continue
 		}
 		steps = append(steps, step{change.Action, change})
-		if s := c.to.Channels[change.Name]; change.Action == spec.ActionCreate && change.Kind == kindChannel && s.Policy.DeadLetterTo != nil {
+		if s := c.desired.Channels[change.Name]; change.Action == spec.ActionCreate && change.Kind == kindChannel && s.Policy.DeadLetterTo != nil {
 			steps = append(steps, step{spec.ActionChange, change})
 		}
 	}
-	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.rank(), b.rank()) })
+	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.sortKey(), b.sortKey()) })
 	for _, s := range steps {
 		err := itemKinds[kindIndex(s.change.Kind)].carry(c, ctx, s.action, s.change)
 		refusal, ok := errors.AsType[*eventstore.Error](err)
@@ -116,14 +116,14 @@ func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) 
 			return err
 		}
 		if ok && s.change.Refused == nil {
-			refuse(s.change, refusal)
+			markRejected(s.change, refusal)
 		}
 	}
 	return nil
 }
 
-// refuse records why a change cannot be applied.
-func refuse(change *spec.Change, refusal *eventstore.Error) {
+// markRejected records why a change cannot be applied.
+func markRejected(change *spec.Change, refusal *eventstore.Error) {
 	faults := refusal.Errors
 	if len(faults) == 0 {
 		faults = []eventstore.Error{*refusal}
@@ -134,8 +134,8 @@ func refuse(change *spec.Change, refusal *eventstore.Error) {
 	}
 }
 
-// refusalOf returns the error for a plan with impossible changes, or nil.
-func refusalOf(changes []spec.Change) error {
+// rejectedChangesError returns the error for a plan with impossible changes, or nil.
+func rejectedChangesError(changes []spec.Change) error {
 	var faults []eventstore.Error
 	for _, change := range changes {
 		for _, r := range change.Refused {
@@ -152,7 +152,7 @@ func refusalOf(changes []spec.Change) error {
 
 // recordApplied records the applied configuration in the log, if anything has changed.
 func (c *planExecutor) recordApplied(ctx context.Context, before, after appliedConfig, changes []spec.Change) (eventstore.Position, error) {
-	same := before.file() == after.file() && slices.Equal(before.Unlisted, after.Unlisted)
+	same := before.currentFileDigest() == after.currentFileDigest() && slices.Equal(before.Unlisted, after.Unlisted)
 	if same && !slices.ContainsFunc(changes, func(c spec.Change) bool { return c.Action != spec.ActionKeep }) {
 		return 0, nil
 	}
@@ -163,9 +163,9 @@ func (c *planExecutor) recordApplied(ctx context.Context, before, after appliedC
 	return c.NoteConfiguration(ctx, c.actor, data)
 }
 
-func (c *planExecutor) channel(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) applyChannel(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
-	s := c.to.Channels[name]
+	s := c.desired.Channels[name]
 	change.Warning = s.Policy.Warning()
 	switch action {
 	case spec.ActionDelete:
@@ -182,13 +182,13 @@ func (c *planExecutor) channel(ctx context.Context, action string, change *spec.
 	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
 		return err
 	}
-	if err := c.policyArguments(ctx, name); err != nil {
+	if err := c.updatePolicyArguments(ctx, name); err != nil {
 		return err
 	}
-	if err := c.applyDestructive(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.current.complete(s).Policy)}); err != nil {
+	if err := c.applyDestructive(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.current.withChannelDefaults(s).Policy)}); err != nil {
 		return err
 	}
-	return c.attributes(ctx, name)
+	return c.updateAMQPAttributes(ctx, name)
 }
 
 // applyDestructive applies a change that may drop messages, and records how many. Without force, dropping any makes the
@@ -210,7 +210,7 @@ func (c *planExecutor) applyDestructive(ctx context.Context, change *spec.Change
 	return refusal
 }
 
-func (c *planExecutor) link(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) applyLink(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.links[name]
 	switch action {
@@ -227,46 +227,46 @@ func (c *planExecutor) link(ctx context.Context, action string, change *spec.Cha
 	return err
 }
 
-// relay applies a planned change to a relay. Like DeclareRelay, it rejects new settings for an existing one.
-func (c *planExecutor) relay(ctx context.Context, action string, change *spec.Change) error {
+// applyRelay applies a planned change to a relay. Like DeclareRelay, it rejects new settings for an existing one.
+func (c *planExecutor) applyRelay(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	if action == spec.ActionDelete {
 		return c.DeleteRelay(ctx, c.actor, name)
 	}
-	s, err := RelaySpec(name, c.to.Relays[name])
+	s, err := RelaySpec(name, c.desired.Relays[name])
 	if err == nil {
 		_, err = c.DeclareRelay(ctx, c.actor, s)
 	}
 	return err
 }
 
-func (c *planExecutor) mirror(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) applyMirror(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	if action == spec.ActionDelete {
 		return c.DeleteMirror(ctx, c.actor, name)
 	}
-	s, err := MirrorSpec(name, c.to.Mirrors[name])
+	s, err := MirrorSpec(name, c.desired.Mirrors[name])
 	if err == nil {
 		_, err = c.DeclareMirror(ctx, c.actor, s)
 	}
 	return err
 }
 
-func (c *planExecutor) schedule(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) applySchedule(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	if action == spec.ActionDelete {
 		return c.DeleteSchedule(ctx, c.actor, name)
 	}
-	s, err := ScheduleSpec(name, c.to.Schedules[name])
+	s, err := ScheduleSpec(name, c.desired.Schedules[name])
 	if err == nil {
 		_, err = c.DeclareSchedule(ctx, c.actor, s)
 	}
 	return err
 }
 
-func (c *planExecutor) user(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) applyUser(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
-	s := c.to.Users[name]
+	s := c.desired.Users[name]
 	role, permissions, claims := cmp.Or(s.Role, catalog.RoleApplication), Permissions(s.Permissions), append([]string{}, s.Claims...)
 	switch action {
 	case spec.ActionDelete:

@@ -50,7 +50,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		if err != nil {
 			return err
 		}
-		to, digest := before.Configuration, before.file()
+		to, digest := before.Configuration, before.currentFileDigest()
 		if how.File != nil {
 			to, digest = *how.File, digestOf(*how.File)
 		} else if digest == "" {
@@ -79,7 +79,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			}
 		}
 		if how.Once && slices.Contains(before.Files, digest) {
-			if digest != before.file() {
+			if digest != before.currentFileDigest() {
 				instead = &stored
 			}
 			return errDryRun
@@ -91,10 +91,10 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		if !how.Apply {
 			return errDryRun
 		}
-		if err := refusalOf(plan.Changes); err != nil {
+		if err := rejectedChangesError(plan.Changes); err != nil {
 			return err
 		}
-		plan.Position, err = work.recordApplied(ctx, before, before.next(to, digest, plan.Changes), plan.Changes)
+		plan.Position, err = work.recordApplied(ctx, before, before.afterApplying(to, digest, plan.Changes), plan.Changes)
 		return err
 	})
 	if errors.Is(err, errDryRun) {

@@ -37,20 +37,20 @@ func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err er
 // checkAMQP validates a channel's AMQP attributes, and returns them with defaults filled in.
 func checkAMQP(name string, s spec.ChannelSpec) (spec.AMQPSpec, error) {
 	a := *s.AMQP
-	a.Durable, a.Arguments, a.PolicyArguments = cmp.Or(a.Durable, new(true)), notNull(a.Arguments), notNull(a.PolicyArguments)
+	a.Durable, a.Arguments, a.PolicyArguments = cmp.Or(a.Durable, new(true)), nilIfJSONNull(a.Arguments), nilIfJSONNull(a.PolicyArguments)
 	switch err := check.Headers(a.Arguments); {
 	case err != nil:
-		return a, invalid("amqp.arguments", "%v", err)
+		return a, invalidFieldError("amqp.arguments", "%v", err)
 	case len(a.Arguments) > check.MaxHeaders:
-		return a, invalid("amqp.arguments", "are more than %d bytes", check.MaxHeaders)
+		return a, invalidFieldError("amqp.arguments", "are more than %d bytes", check.MaxHeaders)
 	case len(a.PolicyArguments) > check.MaxLabel || check.Headers(a.PolicyArguments) != nil:
-		return a, invalid("amqp.policyArguments", "must be an object of at most %d bytes", check.MaxLabel)
+		return a, invalidFieldError("amqp.policyArguments", "must be an object of at most %d bytes", check.MaxLabel)
 	case a.VHost != "" && (!eventstore.IsName(a.VHost) || !strings.HasPrefix(name, rabbitmq.Prefix(a.VHost))):
-		return a, invalid("amqp.vhost", "must be / or a part of the channel's name up to a dot")
+		return a, invalidFieldError("amqp.vhost", "must be / or a part of the channel's name up to a dot")
 	case a.Fallback != "" && !eventstore.IsName(a.Fallback):
-		return a, invalid("amqp.fallback", eventstore.NameRule)
+		return a, invalidFieldError("amqp.fallback", eventstore.NameRule)
 	case a.Fallback != "" && s.Kind == catalog.Stream:
-		return a, invalid("amqp.fallback", "is for queues and exchanges only")
+		return a, invalidFieldError("amqp.fallback", "is for queues and exchanges only")
 	}
 	return a, nil
 }
@@ -60,7 +60,7 @@ func ScheduleSpec(name string, s spec.ScheduleSpec) (catalog.ScheduleSpec, error
 	payload, contentType, err := spec.Payload(s.Payload, s.PayloadBase64, s.ContentType)
 	return catalog.ScheduleSpec{
 		Name: name, Cron: s.Cron, Zone: s.Zone, Channel: s.Channel, RoutingKey: s.RoutingKey, Payload: payload,
-		ContentType: contentType, Headers: notNull(s.Headers), Priority: s.Priority, TTL: time.Duration(s.TTL),
+		ContentType: contentType, Headers: nilIfJSONNull(s.Headers), Priority: s.Priority, TTL: time.Duration(s.TTL),
 	}, err
 }
 
@@ -69,7 +69,7 @@ func LinkSpec(s spec.LinkSpec) catalog.LinkSpec {
 	return catalog.LinkSpec{
 		Source: s.Source, Target: s.Target, RewriteKey: s.RewriteKey, Enabled: s.Enabled,
 		Match: catalog.Match{
-			Type: s.Match.Type, Pattern: s.Match.Pattern, Headers: notNull(s.Match.Headers), Mode: s.Match.Mode,
+			Type: s.Match.Type, Pattern: s.Match.Pattern, Headers: nilIfJSONNull(s.Match.Headers), Mode: s.Match.Mode,
 		},
 	}
 }
@@ -77,10 +77,10 @@ func LinkSpec(s spec.LinkSpec) catalog.LinkSpec {
 // RelaySpec converts the JSON form of a relay.
 func RelaySpec(name string, s spec.RelaySpec) (catalog.RelaySpec, error) {
 	if (s.Topic == "") == (s.Table == "") {
-		return catalog.RelaySpec{}, invalid("topic", "must be given, or table instead")
+		return catalog.RelaySpec{}, invalidFieldError("topic", "must be given, or table instead")
 	}
 	if s.From != "" && s.From != "earliest" && s.From != "latest" {
-		return catalog.RelaySpec{}, invalid("from", "must be earliest or latest")
+		return catalog.RelaySpec{}, invalidFieldError("from", "must be earliest or latest")
 	}
 	return catalog.RelaySpec{
 		Name: name, Schema: s.Schema, Table: relayTable(s), Channel: s.Channel, Key: s.Key, Remove: s.Delete,
@@ -98,10 +98,10 @@ func relayTable(s spec.RelaySpec) string {
 // MirrorSpec converts the JSON form of a mirror.
 func MirrorSpec(name string, s spec.MirrorSpec) (catalog.MirrorSpec, error) {
 	if s.Log == (s.Stream != "") {
-		return catalog.MirrorSpec{}, invalid("stream", "must be given, or log instead")
+		return catalog.MirrorSpec{}, invalidFieldError("stream", "must be given, or log instead")
 	}
 	if s.From != "" && s.From != "earliest" && s.From != "latest" {
-		return catalog.MirrorSpec{}, invalid("from", "must be earliest or latest")
+		return catalog.MirrorSpec{}, invalidFieldError("from", "must be earliest or latest")
 	}
 	return catalog.MirrorSpec{Name: name, Stream: s.Stream, Target: s.Target, Latest: s.From == "latest", Earliest: s.From == "earliest"}, nil
 }
@@ -137,14 +137,14 @@ func policyPath(field string) string {
 	return field
 }
 
-func notNull(raw []byte) []byte {
+func nilIfJSONNull(raw []byte) []byte {
 	if string(raw) == "null" {
 		return nil
 	}
 	return raw
 }
 
-func invalid(field, format string, args ...any) error {
+func invalidFieldError(field, format string, args ...any) error {
 	var f check.Faults
 	f.Invalid(-1, field, format, args...)
 	return f.Err()

@@ -24,7 +24,7 @@ func DeleteVHost(ctx context.Context, d catalog.Declarations, how Request, vhost
 			if err != nil {
 				return err
 			}
-			changes, err := deletions(stored.Configuration, vhost)
+			changes, err := vhostDeleteChanges(stored.Configuration, vhost)
 			if err != nil {
 				return err
 			}
@@ -39,9 +39,9 @@ func DeleteVHost(ctx context.Context, d catalog.Declarations, how Request, vhost
 	return err
 }
 
-// deletions returns the changes that delete a virtual host. It fails if a channel belongs to the host only implicitly,
+// vhostDeleteChanges returns the changes that delete a virtual host. It fails if a channel belongs to the host only implicitly,
 // because that channel would become visible to the users of another host.
-func deletions(c spec.Configuration, vhost string) (changes []catalog.Change, err error) {
+func vhostDeleteChanges(c spec.Configuration, vhost string) (changes []catalog.Change, err error) {
 	for name, s := range c.Channels {
 		if vhostOf(s) == vhost {
 			changes = append(changes, catalog.DeleteChannel{Name: name, Force: true})

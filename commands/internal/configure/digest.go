@@ -12,10 +12,10 @@ import (
 	"leat/eventstore/spec"
 )
 
-// digestOrder gives, for each JSON path, the order in which object keys are written when a configuration is hashed.
+// digestKeyOrder gives, for each JSON path, the order in which object keys are written when a configuration is hashed.
 // Unlisted keys follow alphabetically. Existing databases store these hashes, so this table must never change, not even
 // for a new field.
-var digestOrder = map[string]string{
+var digestKeyOrder = map[string]string{
 	"":            "channels links relays mirrors schedules users",
 	"/channels/*": "kind mode type policy",
 	"/channels/*/policy": "lease maxDeliveries retry nonRetryable deadLetterExpired dedupWindow priorityAgeing maxPriority " +
@@ -44,7 +44,7 @@ func digestOf(c spec.Configuration) string {
 	return fmt.Sprintf("%x", sha256.Sum256(inDigestOrder("", text)))
 }
 
-// inDigestOrder rewrites valid, compact JSON in the order of digestOrder.
+// inDigestOrder rewrites valid, compact JSON in the order of digestKeyOrder.
 func inDigestOrder(path string, value json.RawMessage) []byte {
 	var (
 		items   []json.RawMessage
@@ -59,7 +59,7 @@ func inDigestOrder(path string, value json.RawMessage) []byte {
 			parts = append(parts, inDigestOrder(path+"/*", item))
 		}
 	case value[0] == '{' && json.Unmarshal(value, &members) == nil:
-		for _, name := range append(strings.Fields(digestOrder[path]), slices.Sorted(maps.Keys(members))...) {
+		for _, name := range append(strings.Fields(digestKeyOrder[path]), slices.Sorted(maps.Keys(members))...) {
 			below := path + "/" + name
 			if strings.Count(path, "/") == 1 { // at this depth, members are user-chosen names of channels, users etc.
 				below = path + "/*"

@@ -11,8 +11,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// item names something that a configuration declares.
-type item struct {
+// itemKey names something that a configuration declares.
+type itemKey struct {
 	Kind string `json:"kind"`
 	Name string `json:"name"`
 }
@@ -35,9 +35,9 @@ const pausedSetting = "policy.paused"
 // currentCatalog is the current catalog.
 type currentCatalog struct{ spec.Catalog }
 
-// complete fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
+// withChannelDefaults fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
 // at creation, so they are omitted.
-func (d currentCatalog) complete(s spec.ChannelSpec) spec.ChannelSpec {
+func (d currentCatalog) withChannelDefaults(s spec.ChannelSpec) spec.ChannelSpec {
 	if s.Kind, s.AMQP = cmp.Or(s.Kind, catalog.Queue), nil; s.Kind == catalog.Queue {
 		s.Mode = cmp.Or(s.Mode, catalog.Standard)
 	}
@@ -61,22 +61,22 @@ func (d currentCatalog) linkName(c spec.Configuration, s spec.LinkSpec) string {
 	return s.Name()
 }
 
-// items returns what a configuration declares, with all defaults.
-func (d currentCatalog) items(c spec.Configuration) map[item]spec.Settings {
-	items := map[item]spec.Settings{}
+// declaredItems returns what a configuration declares, with all defaults.
+func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Settings {
+	items := map[itemKey]spec.Settings{}
 	known := map[spec.ChannelSpec]spec.Settings{} // cache, since thousands of channels may share the same spec
 	for name, s := range c.Channels {
 		if known[s] == nil {
-			whole := d.complete(s)
+			whole := d.withChannelDefaults(s)
 			if vhostOf(s) != "" {
 				whole.AMQP = &spec.AMQPSpec{VHost: s.AMQP.VHost, Fallback: s.AMQP.Fallback, PolicyArguments: s.AMQP.PolicyArguments}
 			}
 			known[s] = spec.SettingsOf(whole)
 		}
-		items[item{kindChannel, name}] = known[s]
+		items[itemKey{kindChannel, name}] = known[s]
 	}
 	for _, s := range c.Links {
-		items[item{kindLink, d.linkName(c, s)}] = s.Settings()
+		items[itemKey{kindLink, d.linkName(c, s)}] = s.Settings()
 	}
 	partitions := map[string]int{}
 	for _, s := range d.Points {
@@ -84,30 +84,30 @@ func (d currentCatalog) items(c spec.Configuration) map[item]spec.Settings {
 	}
 	for _, s := range c.Points {
 		s.Partitions = cmp.Or(s.Partitions, partitions[s.Name()])
-		items[item{kindPoint, s.Name()}] = s.Settings()
+		items[itemKey{kindPoint, s.Name()}] = s.Settings()
 	}
 	for name, s := range c.Relays {
 		s.Table, s.Topic, s.From = relayTable(s), "", ""
 		s.Every = cmp.Or(s.Every, spec.Duration(catalog.RelayEvery))
 		s.Schema = cmp.Or(s.Schema, d.Relays[name].Schema)
-		items[item{kindRelay, name}] = spec.SettingsOf(s)
+		items[itemKey{kindRelay, name}] = spec.SettingsOf(s)
 	}
 	for name, s := range c.Mirrors {
 		s.From = ""
-		items[item{kindMirror, name}] = spec.SettingsOf(s)
+		items[itemKey{kindMirror, name}] = spec.SettingsOf(s)
 	}
 	for name, s := range c.Schedules {
-		items[item{kindSchedule, name}] = s.Settings()
+		items[itemKey{kindSchedule, name}] = s.Settings()
 	}
 	for name, user := range c.Users {
 		user.Role = cmp.Or(user.Role, catalog.RoleApplication)
 		user.Permissions = slices.Clone(user.Permissions)
 		slices.SortFunc(user.Permissions, func(a, b spec.Permission) int { return cmp.Compare(a.Channels, b.Channels) })
 		user.Claims = slices.Sorted(slices.Values(user.Claims))
-		items[item{kindUser, name}] = spec.SettingsOf(user)
+		items[itemKey{kindUser, name}] = spec.SettingsOf(user)
 	}
 	for name, s := range c.VHosts {
-		items[item{kindVHost, name}] = s.Settings()
+		items[itemKey{kindVHost, name}] = s.Settings()
 	}
 	return items
 }
@@ -118,7 +118,7 @@ func (d currentCatalog) checkLinks(c spec.Configuration) error {
 	for _, s := range c.Links {
 		name := d.linkName(c, s)
 		if seen[name] {
-			return invalid("links", "has %s twice", name)
+			return invalidFieldError("links", "has %s twice", name)
 		}
 		seen[name] = true
 	}
@@ -130,14 +130,14 @@ func checkPoints(c spec.Configuration) error {
 	seen := map[string]bool{}
 	for _, s := range c.Points {
 		if seen[s.Name()] {
-			return invalid("points", "has %s twice", s.Name())
+			return invalidFieldError("points", "has %s twice", s.Name())
 		}
 		seen[s.Name()] = true
 	}
 	return nil
 }
 
-func (c *planExecutor) point(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) applyPoint(ctx context.Context, action string, change *spec.Change) error {
 	s := c.points[change.Name].Complete()
 	if action == spec.ActionDelete {
 		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)

@@ -14,7 +14,7 @@ type appliedConfig struct {
 	// Configuration is the configuration in effect. Sections that the file omitted keep their previous content.
 	Configuration spec.Configuration `json:"configuration"`
 	// Unlisted holds the objects that earlier configurations declared but this one omits.
-	Unlisted []item `json:"unlisted,omitempty"`
+	Unlisted []itemKey `json:"unlisted,omitempty"`
 	// Files lists the digests of the applied files. The last one is in effect.
 	Files []string `json:"files"`
 }
@@ -30,16 +30,16 @@ func (d currentCatalog) lastApplied() (a appliedConfig, err error) {
 	return a, err
 }
 
-// file returns the digest of the file in effect, or "" if none has been applied.
-func (a appliedConfig) file() string {
+// currentFileDigest returns the digest of the file in effect, or "" if none has been applied.
+func (a appliedConfig) currentFileDigest() string {
 	if len(a.Files) == 0 {
 		return ""
 	}
 	return a.Files[len(a.Files)-1]
 }
 
-// next returns the record to store once a plan's changes have been applied.
-func (a appliedConfig) next(c spec.Configuration, file string, changes []spec.Change) appliedConfig {
+// afterApplying returns the record to store once a plan's changes have been applied.
+func (a appliedConfig) afterApplying(c spec.Configuration, file string, changes []spec.Change) appliedConfig {
 	next := appliedConfig{Configuration: c}
 	for _, it := range a.Unlisted {
 		if !hasSection(c, it.Kind) {
@@ -48,7 +48,7 @@ func (a appliedConfig) next(c spec.Configuration, file string, changes []spec.Ch
 	}
 	for _, change := range changes {
 		if change.Action == spec.ActionKeep {
-			next.Unlisted = append(next.Unlisted, item{change.Kind, change.Name})
+			next.Unlisted = append(next.Unlisted, itemKey{change.Kind, change.Name})
 		}
 	}
 	if c.Channels == nil {
@@ -84,7 +84,7 @@ func (a appliedConfig) next(c spec.Configuration, file string, changes []spec.Ch
 // that are no longer listed are deleted. governed is the configuration with its RabbitMQ policies applied.
 func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
 	changes, governed = []spec.Change{}, d.withPolicies(before, c, prune)
-	live, wanted := d.items(d.Configuration), d.items(governed)
+	live, wanted := d.declaredItems(d.Configuration), d.declaredItems(governed)
 	blanks := map[spec.ChannelSpec]spec.Settings{}
 	for it, to := range wanted {
 		change := spec.Change{Action: spec.ActionChange, Kind: it.Kind, Name: it.Name}
@@ -112,7 +112,7 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 			changes = append(changes, change)
 		}
 	}
-	for it := range before.owned(d) {
+	for it := range before.managedItems(d) {
 		_, listed := wanted[it]
 		if it.Kind == kindChannel {
 			_, listed = c.Channels[it.Name]
@@ -135,24 +135,24 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 // unmanagedLinks returns the links between the channels of c that neither a configuration nor Leat itself declared, and
 // that therefore route messages in ways that c does not show. governed is c with its RabbitMQ policies applied.
 func (d currentCatalog) unmanagedLinks(before appliedConfig, c, governed spec.Configuration) (names []string) {
-	managed := map[item]bool{}
+	managed := map[itemKey]bool{}
 	for _, it := range before.Unlisted {
 		managed[it] = true
 	}
 	for _, declaring := range []spec.Configuration{before.Configuration, governed} {
 		for _, s := range declaring.Links {
-			managed[item{kindLink, d.linkName(declaring, s)}] = true
+			managed[itemKey{kindLink, d.linkName(declaring, s)}] = true
 		}
 	}
 	for name := range c.Channels {
-		if link, ok := d.alternateLink(name); ok {
-			managed[item{kindLink, link.Name()}] = true
+		if link, ok := d.alternateExchangeLink(name); ok {
+			managed[itemKey{kindLink, link.Name()}] = true
 		}
 	}
 	for _, s := range d.Configuration.Links {
 		_, from := c.Channels[s.Source]
 		_, to := c.Channels[s.Target]
-		if name := d.linkName(d.Configuration, s); from && to && !managed[item{kindLink, name}] {
+		if name := d.linkName(d.Configuration, s); from && to && !managed[itemKey{kindLink, name}] {
 			names = append(names, name)
 		}
 	}
@@ -162,7 +162,7 @@ func (d currentCatalog) unmanagedLinks(before appliedConfig, c, governed spec.Co
 
 // newChannelBaseline returns the baseline against which a new channel is diffed, so that the plan lists only non-default settings.
 func (d currentCatalog) newChannelBaseline(s spec.ChannelSpec) spec.Settings {
-	settings := spec.SettingsOf(d.complete(s))
+	settings := spec.SettingsOf(d.withChannelDefaults(s))
 	settings["kind"] = `"queue"`
 	if settings["mode"] != "" {
 		settings["mode"] = `"standard"`
@@ -170,10 +170,10 @@ func (d currentCatalog) newChannelBaseline(s spec.ChannelSpec) spec.Settings {
 	return settings
 }
 
-// owned returns the objects that are managed by a configuration.
-func (a appliedConfig) owned(d currentCatalog) map[item]bool {
-	owned := map[item]bool{}
-	for it := range d.items(a.Configuration) {
+// managedItems returns the objects that are managed by a configuration.
+func (a appliedConfig) managedItems(d currentCatalog) map[itemKey]bool {
+	owned := map[itemKey]bool{}
+	for it := range d.declaredItems(a.Configuration) {
 		owned[it] = true
 	}
 	for _, it := range a.Unlisted {

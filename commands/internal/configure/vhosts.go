@@ -22,14 +22,14 @@ type policyResolver struct {
 }
 
 func (d currentCatalog) newPolicyResolver() policyResolver {
-	g := policyResolver{currentCatalog: d, holders: rabbitmq.Holders{}, currentVHosts: compile(d.VHosts)}
+	g := policyResolver{currentCatalog: d, holders: rabbitmq.Holders{}, currentVHosts: compileVHostPolicies(d.VHosts)}
 	g.nextVHosts = maps.Clone(g.currentVHosts)
 	g.holders.Add(d.Channels)
 	g.holders.Reserve(maps.Keys(d.VHosts))
 	return g
 }
 
-func compile(vhosts map[string]spec.VHostSpec) map[string]rabbitmq.VHost {
+func compileVHostPolicies(vhosts map[string]spec.VHostSpec) map[string]rabbitmq.VHost {
 	compiled := map[string]rabbitmq.VHost{}
 	for name, s := range vhosts {
 		compiled[name], _ = rabbitmq.NewVHost(name, s) // errors are reported later, when the virtual host change is applied
@@ -43,9 +43,9 @@ func vhostOf(s spec.ChannelSpec) string { return cmp.Or(s.AMQP, &spec.AMQPSpec{}
 // policies change, and the links to alternate exchanges.
 func (d currentCatalog) withPolicies(before appliedConfig, c spec.Configuration, prune bool) spec.Configuration {
 	g := d.newPolicyResolver()
-	maps.Copy(g.nextVHosts, compile(c.VHosts))
+	maps.Copy(g.nextVHosts, compileVHostPolicies(c.VHosts))
 	if prune {
-		for it := range before.owned(d) {
+		for it := range before.managedItems(d) {
 			if _, listed := c.VHosts[it.Name]; it.Kind == kindVHost && c.VHosts != nil && !listed {
 				delete(g.nextVHosts, it.Name)
 			} else if _, listed := c.Channels[it.Name]; it.Kind == kindChannel && c.Channels != nil && !listed {
@@ -64,24 +64,24 @@ func (d currentCatalog) withPolicies(before appliedConfig, c spec.Configuration,
 		if _, listed := channels[name]; listed || vhost == "" || c.VHosts == nil || !g.holders[name].Live {
 			continue
 		}
-		if moved := g.move(name, s, g.currentVHosts[vhost], g.nextVHosts[vhost]); moved != s {
+		if moved := g.switchPolicies(name, s, g.currentVHosts[vhost], g.nextVHosts[vhost]); moved != s {
 			channels[name] = moved
 		}
 	}
 	c.Channels = channels
-	c.Links = slices.Concat(c.Links, g.alternateLinks(c))
+	c.Links = slices.Concat(c.Links, g.alternateExchangeLinks(c))
 	return c
 }
 
-// alternateLinks returns the links that lead from the existing exchanges of c to their alternate exchanges, unless c lists them.
+// alternateExchangeLinks returns the links that lead from the existing exchanges of c to their alternate exchanges, unless c lists them.
 // A new exchange, or one whose alternate exchange changes, gets its link from leat_core.connect_fallbacks.
-func (g policyResolver) alternateLinks(c spec.Configuration) (links []spec.LinkSpec) {
+func (g policyResolver) alternateExchangeLinks(c spec.Configuration) (links []spec.LinkSpec) {
 	listed := map[string]bool{}
 	for _, s := range c.Links {
 		listed[g.linkName(c, s)] = true
 	}
 	for name, s := range c.Channels {
-		link, ok := g.alternateLink(name)
+		link, ok := g.alternateExchangeLink(name)
 		if !ok || listed[link.Name()] || vhostOf(s) != "" && s.AMQP.Fallback != link.Target {
 			continue
 		}
@@ -93,8 +93,8 @@ func (g policyResolver) alternateLinks(c spec.Configuration) (links []spec.LinkS
 	return links
 }
 
-// alternateLink returns the link that Leat makes for an existing channel, if that is an exchange with an alternate exchange.
-func (d currentCatalog) alternateLink(name string) (link spec.LinkSpec, ok bool) {
+// alternateExchangeLink returns the link that Leat makes for an existing channel, if that is an exchange with an alternate exchange.
+func (d currentCatalog) alternateExchangeLink(name string) (link spec.LinkSpec, ok bool) {
 	s := d.Channels[name]
 	if s.Kind != catalog.Exchange || s.AMQP == nil || s.AMQP.Fallback == "" {
 		return link, false
@@ -110,25 +110,25 @@ func (g policyResolver) channelWithPolicy(name string, s spec.ChannelSpec) spec.
 		return s
 	}
 	if exists && vhostOf(live) == vhost { // an existing channel keeps its AMQP attributes
-		s.AMQP = g.move(name, live, g.currentVHosts[vhost], rabbitmq.VHost{}).AMQP
+		s.AMQP = g.switchPolicies(name, live, g.currentVHosts[vhost], rabbitmq.VHost{}).AMQP
 	}
-	s = g.move(name, s, rabbitmq.VHost{}, g.nextVHosts[vhost])
+	s = g.switchPolicies(name, s, rabbitmq.VHost{}, g.nextVHosts[vhost])
 	if cmp.Or(s.Kind, catalog.Queue) == catalog.Queue && s.Policy.DeadLetterTo == nil && g.holders[s.AMQP.Fallback].Live {
 		s.Policy.DeadLetterTo = &s.AMQP.Fallback
 	}
 	return s
 }
 
-// move switches a channel from one set of RabbitMQ policies to another, changing only the settings in which they
+// switchPolicies switches a channel from one set of RabbitMQ policies to another, changing only the settings in which they
 // differ.
-func (g policyResolver) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost) spec.ChannelSpec {
+func (g policyResolver) switchPolicies(name string, s spec.ChannelSpec, from, to rabbitmq.VHost) spec.ChannelSpec {
 	d := rabbitmq.DeclarationOf(s.AMQP.VHost, name, s)
 	d.Exclusive = g.Exclusive[name]
 	was, is := from.Translate(d), to.Translate(d)
 	if was.Policy == "" && is.Policy == "" {
 		return s
 	}
-	defaults := g.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy
+	defaults := g.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy
 	s.Policy = is.Settings.Or(defaults).Without(was.Settings.Or(defaults)).Or(s.Policy)
 	if was.PolicyArguments != is.PolicyArguments {
 		s.AMQP = new(*s.AMQP)
@@ -161,8 +161,8 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 		if vhost := vhostOf(s); c.Exclusive[name] {
 			delete(all.Channels, name)
 		} else if len(all.VHosts[vhost].Policies) > 0 {
-			bare := g.move(name, s, g.currentVHosts[vhost], rabbitmq.VHost{})
-			bare.Policy = bare.Policy.Without(g.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy)
+			bare := g.switchPolicies(name, s, g.currentVHosts[vhost], rabbitmq.VHost{})
+			bare.Policy = bare.Policy.Without(g.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy)
 			if all.Channels[name] = bare; bare.AMQP.Fallback != s.AMQP.Fallback {
 				implied[name] = s.AMQP.Fallback
 			}
@@ -178,9 +178,9 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 	return all
 }
 
-func (c *planExecutor) vhost(ctx context.Context, action string, change *spec.Change) error {
+func (c *planExecutor) applyVHost(ctx context.Context, action string, change *spec.Change) error {
 	command := catalog.DeleteVHost(change.Name)
-	if s := c.to.VHosts[change.Name]; action != spec.ActionDelete {
+	if s := c.desired.VHosts[change.Name]; action != spec.ActionDelete {
 		if _, err := rabbitmq.NewVHost(change.Name, s); err != nil {
 			return err
 		}
@@ -190,9 +190,9 @@ func (c *planExecutor) vhost(ctx context.Context, action string, change *spec.Ch
 	return err
 }
 
-// attributes updates an existing channel's virtual host, or its dead-letter or alternate exchange.
-func (c *planExecutor) attributes(ctx context.Context, name string) error {
-	s := c.to.Channels[name]
+// updateAMQPAttributes updates an existing channel's virtual host, or its dead-letter or alternate exchange.
+func (c *planExecutor) updateAMQPAttributes(ctx context.Context, name string) error {
+	s := c.desired.Channels[name]
 	live, exists := c.current.Channels[name]
 	if !exists || vhostOf(s) == "" || vhostOf(s) == vhostOf(live) && s.AMQP.Fallback == live.AMQP.Fallback {
 		return nil
@@ -200,10 +200,10 @@ func (c *planExecutor) attributes(ctx context.Context, name string) error {
 	return c.alterAMQP(ctx, name, s)
 }
 
-// policyArguments updates the AMQP arguments that a channel gets from policies. It runs before the settings change,
+// updatePolicyArguments updates the AMQP arguments that a channel gets from policies. It runs before the settings change,
 // because the arguments determine which messages a new limit drops.
-func (c *planExecutor) policyArguments(ctx context.Context, name string) error {
-	s, live := c.to.Channels[name], c.current.Channels[name]
+func (c *planExecutor) updatePolicyArguments(ctx context.Context, name string) error {
+	s, live := c.desired.Channels[name], c.current.Channels[name]
 	if vhostOf(s) == "" || vhostOf(s) != vhostOf(live) ||
 		maps.Equal(spec.SettingsOf(s.AMQP.PolicyArguments), spec.SettingsOf(live.AMQP.PolicyArguments)) {
 		return nil
@@ -243,6 +243,6 @@ func Amend(ctx context.Context, d catalog.Declarations, how Request, edit func(s
 		if err := now.newExecutor(tx, d, wanted, how).applyChanges(ctx, changes); err != nil {
 			return err
 		}
-		return refusalOf(changes)
+		return rejectedChangesError(changes)
 	})
 }

@@ -22,25 +22,25 @@ const maxCachedChannels = 100_000
 // between two sweeps would be handled late. Any command that may start such a timer sets the alarm; an idle broker
 // never does.
 type Alarm struct {
-	rings chan struct{}
+	wakeups chan struct{}
 
-	mu            sync.Mutex
-	set           bool
-	shortTTL      map[eventstore.ChannelID]bool // whether each channel's TTL is shorter than SweepEvery
-	unknown       map[eventstore.ChannelID]struct{}
-	invalidations int // number of times that shortTTL was invalidated
+	mu                 sync.Mutex
+	armed              bool
+	shortTTL           map[eventstore.ChannelID]bool // whether each channel's TTL is shorter than SweepEvery
+	unknownTTLChannels map[eventstore.ChannelID]struct{}
+	invalidations      int // number of times that shortTTL was invalidated
 }
 
 // NewAlarm returns an alarm that is not set.
 func NewAlarm() *Alarm {
-	return &Alarm{rings: make(chan struct{}, 1), shortTTL: map[eventstore.ChannelID]bool{}, unknown: map[eventstore.ChannelID]struct{}{}}
+	return &Alarm{wakeups: make(chan struct{}, 1), shortTTL: map[eventstore.ChannelID]bool{}, unknownTTLChannels: map[eventstore.ChannelID]struct{}{}}
 }
 
 // Short reports whether a TTL or delay could start and end between two sweeps.
 func Short(span time.Duration) bool { return span > 0 && span < SweepEvery }
 
 // Rings returns a channel that signals when a sweep is requested.
-func (a *Alarm) Rings() <-chan struct{} { return a.rings }
+func (a *Alarm) Rings() <-chan struct{} { return a.wakeups }
 
 // Set asks for a sweep after SweepAtMost. All calls within that time share it.
 func (a *Alarm) Set() {
@@ -50,16 +50,16 @@ func (a *Alarm) Set() {
 }
 
 func (a *Alarm) arm() {
-	if a.set {
+	if a.armed {
 		return
 	}
-	a.set = true
+	a.armed = true
 	time.AfterFunc(SweepAtMost, func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		a.set = false
+		a.armed = false
 		select {
-		case a.rings <- struct{}{}:
+		case a.wakeups <- struct{}{}:
 		default:
 		}
 	})
@@ -73,12 +73,12 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 	for _, id := range channels {
 		short, known := a.shortTTL[id]
 		switch {
-		case id == eventstore.AnyChannel || len(a.shortTTL)+len(a.unknown) >= maxCachedChannels:
+		case id == eventstore.AnyChannel || len(a.shortTTL)+len(a.unknownTTLChannels) >= maxCachedChannels:
 			clear(a.shortTTL)
-			clear(a.unknown)
+			clear(a.unknownTTLChannels)
 			a.invalidations++
 		case !known:
-			a.unknown[id] = struct{}{}
+			a.unknownTTLChannels[id] = struct{}{}
 		case !short:
 			continue
 		}
@@ -91,7 +91,7 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 func (a *Alarm) Unknown() (channels []eventstore.ChannelID, learn func(short []eventstore.ChannelID)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	channels, altered := slices.Collect(maps.Keys(a.unknown)), a.invalidations
+	channels, altered := slices.Collect(maps.Keys(a.unknownTTLChannels)), a.invalidations
 	return channels, func(short []eventstore.ChannelID) {
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -100,7 +100,7 @@ func (a *Alarm) Unknown() (channels []eventstore.ChannelID, learn func(short []e
 		}
 		for _, id := range channels {
 			a.shortTTL[id] = false
-			delete(a.unknown, id)
+			delete(a.unknownTTLChannels, id)
 		}
 		for _, id := range short {
 			a.shortTTL[id] = true

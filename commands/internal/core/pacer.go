@@ -11,19 +11,19 @@ const FullScanShare = 20
 
 // Pacer limits expensive scans to 1/20 of the time.
 type Pacer struct {
-	ended time.Time
-	Took  time.Duration
+	lastScanEnd time.Time
+	Took        time.Duration
 }
 
 // Ran notes how long a scan took.
 func (p *Pacer) Ran(start time.Time) {
-	p.ended = time.Now()
-	p.Took = p.ended.Sub(start)
+	p.lastScanEnd = time.Now()
+	p.Took = p.lastScanEnd.Sub(start)
 }
 
 // Due reports whether the next scan may run now, and when it may.
 func (p *Pacer) Due(now time.Time) (at time.Time, ok bool) {
-	at = p.ended.Add(FullScanShare * p.Took)
+	at = p.lastScanEnd.Add(FullScanShare * p.Took)
 	return at, !now.Before(at)
 }
 

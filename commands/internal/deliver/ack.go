@@ -53,7 +53,7 @@ func (dl *Deliverer) afterAck(ctx context.Context, done *ackJob, began time.Time
 // retries in a batch that does wait. Acks are idempotent.
 func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	job := &ackJob{settlement: s}
-	err := dl.rounds.Submit(ctx, job)
+	err := dl.sharedTxBatcher.Submit(ctx, job)
 	if isBusy(err) || eventstore.Unreachable(err) {
 		uncertain := stmt.Uncertain(err)
 		if err = dl.ackBlocked(ctx, job); uncertain {
@@ -66,7 +66,7 @@ func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 // ackJob is one ack request in a batch, with its results.
 type ackJob struct {
 	settlement
-	statuses      []status
+	statuses      []receiptStatus
 	position      eventstore.Position
 	unblockedKeys bool // the batch's acks unblocked more messages of some FIFO key
 	committed     bool // the acks have committed in the same transaction as their poll
@@ -79,8 +79,8 @@ const ackSQL = `-- commands.ack
 select a.statuses, a.freed is true, (select s.last_value from leat.position_seq s)
 from leat_core.ack_many($1, $2, $3, $4, $5, $6, $7) a`
 
-// ackAll acks the receipts of several settlements in one statement.
-func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
+// ackBatchStatement acks the receipts of several settlements in one statement.
+func ackBatchStatement(jobs []*ackJob, wait bool) stmt.Statement {
 	order := ackOrder(jobs)
 	c := newAckColumns(jobs, order)
 	var (
@@ -88,16 +88,16 @@ func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
 		freed    bool
 		position int64
 	)
-	ack := stmt.OneRow(ackSQL, []any{c.channels, c.actors, c.deliveries, c.starts, c.messages, c.fifo, wait}, &statuses, &freed, &position)
+	ack := stmt.OneRow(ackSQL, []any{c.channels, c.actors, c.deliveries, c.groupStarts, c.messages, c.fifo, wait}, &statuses, &freed, &position)
 	return ack.Then(func() error {
 		if statuses != nil && len(statuses) != len(order) {
 			return fmt.Errorf("ack %d receipts: got %d statuses", len(order), len(statuses))
 		}
 		for _, job := range jobs {
-			job.statuses, job.unblockedKeys, job.position = make([]status, len(job.receipts)), freed, eventstore.Position(position)
+			job.statuses, job.unblockedKeys, job.position = make([]receiptStatus, len(job.receipts)), freed, eventstore.Position(position)
 		}
 		for i, s := range statuses {
-			jobs[order[i].settlement].statuses[order[i].receipt] = status(s)
+			jobs[order[i].settlement].statuses[order[i].receipt] = receiptStatus(s)
 		}
 		return nil
 	})
@@ -133,12 +133,12 @@ func ackOrder(batch []*ackJob) []receiptIndex {
 // ackColumns are the parameters of leat_core.ack_many. A group has the messages of one delivery
 // that one actor acks.
 type ackColumns struct {
-	channels   []int32
-	actors     pgtype.FlatArray[pgtype.Text]
-	deliveries []int64
-	starts     []int32 // index of each group's first message, from 1
-	messages   []int64
-	fifo       bool // at least one channel is a FIFO queue
+	channels    []int32
+	actors      pgtype.FlatArray[pgtype.Text]
+	deliveries  []int64
+	groupStarts []int32 // index of each group's first message, from 1
+	messages    []int64
+	fifo        bool // at least one channel is a FIFO queue
 }
 
 func newAckColumns(batch []*ackJob, order []receiptIndex) *ackColumns {
@@ -153,7 +153,7 @@ func newAckColumns(batch []*ackJob, order []receiptIndex) *ackColumns {
 			c.fifo = c.fifo || s.channel.FIFO
 			c.actors = append(c.actors, pgtype.Text{String: s.actor, Valid: s.actor != ""})
 			c.deliveries = append(c.deliveries, int64(receipt.Delivery))
-			c.starts = append(c.starts, int32(len(c.messages)+1))
+			c.groupStarts = append(c.groupStarts, int32(len(c.messages)+1))
 		}
 		c.messages = append(c.messages, int64(receipt.Message))
 		last = s
@@ -171,7 +171,7 @@ func (dl *Deliverer) AckIn(ctx context.Context, tx pgx.Tx, req SettleRequest) (r
 	}
 	s.duplicates = 0 // AlreadySettled must count only earlier transactions, not duplicates within this request
 	job := &ackJob{settlement: s}
-	if err := stmt.Run(ctx, tx, ackAll([]*ackJob{job}, true)); err != nil {
+	if err := stmt.Run(ctx, tx, ackBatchStatement([]*ackJob{job}, true)); err != nil {
 		return result, nil, err
 	}
 	result, err = dl.settleResult(ctx, s, job.statuses, job.position, outcomeAcked)

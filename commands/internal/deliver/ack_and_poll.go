@@ -68,8 +68,8 @@ func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollReque
 	return result, err
 }
 
-// attempt is the result of AckAndPoll's first try to ack and lease messages in one transaction.
-type attempt struct {
+// ackAndPollResult is the result of AckAndPoll's first try to ack and lease messages in one transaction.
+type ackAndPollResult struct {
 	acks       *ackJob // nil unless the acks are known to have committed
 	deliveries []Delivery
 	err        error
@@ -77,29 +77,29 @@ type attempt struct {
 
 // tryAckWithPoll has the queue's dispatcher run the acks and the poll in one transaction, if it can do so right away. It fails
 // only if the context ends.
-func (dl *Deliverer) tryAckWithPoll(ctx context.Context, s settlement, req PollRequest, began time.Time) (attempt, error) {
+func (dl *Deliverer) tryAckWithPoll(ctx context.Context, s settlement, req PollRequest, began time.Time) (ackAndPollResult, error) {
 	w := newWaiter(req, began.Add(req.Wait))
 	w.ack = &ackJob{settlement: s}
 	// A poll with a key filter cannot share the acks' transaction: it may wait for a lock that must be taken before
 	// theirs.
-	if usable := !w.filters() && !dl.hasLargeClaims(s.channel) && dl.tracker.Touch(ctx, s.channel, 0) == nil; !usable {
-		return attempt{}, nil
+	if usable := !w.hasKeyFilter() && !dl.hasLargeClaims(s.channel) && dl.usageTracker.Touch(ctx, s.channel, 0) == nil; !usable {
+		return ackAndPollResult{}, nil
 	}
 	_, hasDeadline := ctx.Deadline()
-	d := dl.join(s.channel, w, !hasDeadline)
+	d := dl.joinDispatcher(s.channel, w, !hasDeadline)
 	failFast := time.NewTimer(piggybackAckWait)
 	defer failFast.Stop()
 	for {
 		select {
 		case <-w.done:
-			return d.attemptOf(ctx, w), nil
+			return d.ackAndPollResultOf(ctx, w), nil
 		case <-failFast.C:
 			if d.cancelPoll(w) {
-				return attempt{}, nil
+				return ackAndPollResult{}, nil
 			}
 		case <-ctx.Done():
-			d.abandon(w)
-			return attempt{}, ctx.Err()
+			d.removeAndRelease(w)
+			return ackAndPollResult{}, ctx.Err()
 		}
 	}
 }
@@ -113,15 +113,15 @@ func (dl *Deliverer) hasLargeClaims(ch core.Channel) bool {
 	return ch.FIFO && d != nil && d.running && d.lastClaimLarge
 }
 
-// attemptOf returns the result of a completed ack-and-poll request. If the caller's context has ended, it releases the
+// ackAndPollResultOf returns the result of a completed ack-and-poll request. If the caller's context has ended, it releases the
 // delivered messages instead of returning them.
-func (d *dispatcher) attemptOf(ctx context.Context, w *waiter) attempt {
-	tried := attempt{deliveries: w.deliveries, err: w.err}
+func (d *dispatcher) ackAndPollResultOf(ctx context.Context, w *waiter) ackAndPollResult {
+	tried := ackAndPollResult{deliveries: w.deliveries, err: w.err}
 	if w.ack.committed {
 		tried.acks = w.ack
 	}
 	if err := ctx.Err(); err != nil {
-		d.abandon(w)
+		d.removeAndRelease(w)
 		tried.deliveries, tried.err = nil, err
 	}
 	return tried
@@ -129,7 +129,7 @@ func (d *dispatcher) attemptOf(ctx context.Context, w *waiter) attempt {
 
 // finishAck returns the result of the acks that came with a poll. If they did not commit in the poll's transaction, it
 // runs them separately.
-func (dl *Deliverer) finishAck(ctx context.Context, s settlement, tried attempt, began time.Time) (SettleResult, error) {
+func (dl *Deliverer) finishAck(ctx context.Context, s settlement, tried ackAndPollResult, began time.Time) (SettleResult, error) {
 	if tried.acks != nil {
 		return dl.afterAck(ctx, tried.acks, began, nil)
 	}
@@ -147,7 +147,7 @@ func (d *dispatcher) cancelPoll(w *waiter) bool {
 	if w.completed || w.claiming {
 		return false
 	}
-	d.drop(w)
+	d.removeWithoutResult(w)
 	return true
 }
 
@@ -164,7 +164,7 @@ func (d *dispatcher) pendingAcks(group []*waiter) (acks []*ackJob) {
 		acks = append(acks, w.ack)
 		if d.channel.FIFO {
 			for _, r := range w.ack.receipts {
-				d.from.lower(int64(r.Message))
+				d.scanStart.rewindTo(int64(r.Message))
 			}
 		}
 	}

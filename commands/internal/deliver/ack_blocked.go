@@ -60,7 +60,7 @@ func (dl *Deliverer) joinBlockedAcks(queue eventstore.ChannelID) (held *blockedA
 func (dl *Deliverer) commitBlockedAcks(jobs []*ackJob) error {
 	dl.blockedAckSlots <- struct{}{}
 	defer func() { <-dl.blockedAckSlots }()
-	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, stmt.NoRow(shortLockTimeoutSQL, blockedAckTimeout), ackAll(jobs, true))
+	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, stmt.NoRow(shortLockTimeoutSQL, blockedAckTimeout), ackBatchStatement(jobs, true))
 }
 
 func isBusy(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) }

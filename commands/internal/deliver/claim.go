@@ -21,16 +21,16 @@ import (
 // claimJob is a claim: one query that leases messages to several waiting polls, in order. The polls either all filter
 // by the same routing keys, or all accept any message.
 type claimJob struct {
-	channel          core.Channel
-	waiters          []*waiter
-	from             *scanBounds          // where the scan begins; nil: a full scan
-	quantum          int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
-	expectedMessages int                  // how many messages the claim will probably find
-	settled          *eventstore.Position // if not nil, receives the position up to which the log was final before the query
-	commit           *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
+	channel           core.Channel
+	waiters           []*waiter
+	scanStart         *scanBounds          // where the scan begins; nil: a full scan
+	roundRobinQuantum int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
+	expectedMessages  int                  // how many messages the claim will probably find
+	settledPosition   *eventstore.Position // if not nil, receives the position up to which the log was final before the query
+	commitWatch       *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
 }
 
-func (c *claimJob) isFullScan() bool { return c.from == nil }
+func (c *claimJob) isFullScan() bool { return c.scanStart == nil }
 
 const claimSQL = `-- commands.claim
 select c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt, c.published_at,
@@ -38,12 +38,12 @@ select c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c
     coalesce((select greatest(h.restored, h.unrecorded) from leat.home h), 0)
 from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
 
-const settledSQL = `-- commands.settled
+const settledPositionSQL = `-- commands.settled
 select leat_core.settled_position()`
 
-// claim returns the statements that deliver messages to the waiters. They omit large payloads, which conclude loads
+// statements returns the statements that deliver messages to the waiters. They omit large payloads, which conclude loads
 // later.
-func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
+func (c *claimJob) statements(mayStayOpen bool) (statements []stmt.Statement) {
 	var (
 		n         = len(c.waiters)
 		wants     = make([]int32, n)
@@ -52,7 +52,7 @@ func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
 	)
 	for i, w := range c.waiters {
 		w.deliveries = nil // discard the results of a rolled-back transaction
-		wants[i] = int32(w.want)
+		wants[i] = int32(w.wantedMessages)
 		if w.req.Lease > 0 {
 			leases[i] = stmt.Interval(w.req.Lease)
 		}
@@ -61,51 +61,51 @@ func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
 		}
 	}
 	var keys []string // nil becomes null, which means any key
-	if c.waiters[0].filters() {
+	if c.waiters[0].hasKeyFilter() {
 		keys = c.waiters[0].req.RoutingKeys
 	}
-	if c.settled != nil {
-		statements = append(statements, stmt.OneRow(settledSQL, nil, c.settled))
+	if c.settledPosition != nil {
+		statements = append(statements, stmt.OneRow(settledPositionSQL, nil, c.settledPosition))
 	}
 	return append(statements, stmt.Statement{
 		SQL:  claimSQL,
-		Args: []any{c.channel.ID, wants, leases, consumers, keys, c.from.array(), c.quantum, mayStayOpen},
+		Args: []any{c.channel.ID, wants, leases, consumers, keys, c.scanStart.array(), c.roundRobinQuantum, mayStayOpen},
 		Read: c.scan,
 	})
 }
 
 // completeDeliveries completes the deliveries after the commit: it loads large payloads and, for copies, the name of the original
-// channel. A message that exceeds the memory limit or cannot be read is set aside in waiter.excess, to be released.
+// channel. A message that exceeds the memory limit or cannot be read is set aside in waiter.receiptsToRelease, to be released.
 //
 // After an error, the polls get no messages. If the transaction did commit, its messages are redelivered when their
 // leases expire.
 func (c *claimJob) completeDeliveries(ctx context.Context, dl *Deliverer, err error) error {
-	if err = c.commit.finish(c.waiters, err); err != nil {
+	if err = c.commitWatch.finish(c.waiters, err); err != nil {
 		return eventstore.FromPg(err)
 	}
-	err = errors.Join(c.nameSources(ctx, dl), readContents(ctx, dl.env.DB, c.waiters))
+	err = errors.Join(c.fillPublishedTo(ctx, dl), readLargePayloads(ctx, dl.env.DB, c.waiters))
 	for _, w := range c.waiters {
-		w.truncate(err != nil)
+		w.dropUnloadedDeliveries(err != nil)
 	}
 	return eventstore.FromPg(err)
 }
 
-// truncate truncates the waiter's deliveries at the first one whose payload was not loaded. If all is true, it keeps none.
-func (w *waiter) truncate(all bool) {
+// dropUnloadedDeliveries truncates the waiter's deliveries at the first one whose payload was not loaded. If all is true, it keeps none.
+func (w *waiter) dropUnloadedDeliveries(all bool) {
 	n := slices.IndexFunc(w.deliveries, func(d Delivery) bool { return all || d.Payload == nil })
 	if n < 0 {
 		return
 	}
-	w.excess = receiptsOf(w.deliveries[n:])
+	w.receiptsToRelease = receiptsOf(w.deliveries[n:])
 	w.deliveries = w.deliveries[:n]
 	if n > 0 {
-		w.want = n // the short result must not be mistaken for an empty queue
+		w.wantedMessages = n // the short result must not be mistaken for an empty queue
 	}
 }
 
-// nameSources fills in PublishedTo for each delivered copy, with the name of the channel that its original was
+// fillPublishedTo fills in PublishedTo for each delivered copy, with the name of the channel that its original was
 // published to.
-func (c *claimJob) nameSources(ctx context.Context, dl *Deliverer) (err error) {
+func (c *claimJob) fillPublishedTo(ctx context.Context, dl *Deliverer) (err error) {
 	for _, w := range c.waiters {
 		for i := range w.deliveries {
 			if d := &w.deliveries[i]; d.source != 0 && err == nil {
@@ -121,42 +121,42 @@ var noHeaders = json.RawMessage(`{}`)
 
 // claimedRow is a row of claimSQL: one message.
 type claimedRow struct {
-	request, source               int32
-	delivery, id, origin          int64
-	leaseUntil, publishedAt, read time.Time // the field read is the database's clock when the row was read
-	key                           string
-	priority                      int16
-	attempt                       int32
-	contentType                   pgtype.Text
-	headers                       []byte // nil: there are none, or they are loaded later along with a large payload
-	payload                       []byte // nil for a large payload, which is loaded by a separate query
-	causes                        []byte
-	restoredUpTo                  int64 // a database restore may have lost the delivery records of messages up to this ID
+	waiterNumber, sourceChannelID   int32
+	delivery, id, origin            int64
+	leaseUntil, publishedAt, readAt time.Time // the field read is the database's clock when the row was read
+	key                             string
+	priority                        int16
+	attempt                         int32
+	contentType                     pgtype.Text
+	headers                         []byte // nil: there are none, or they are loaded later along with a large payload
+	payload                         []byte // nil for a large payload, which is loaded by a separate query
+	causes                          []byte
+	restoredUpTo                    int64 // a database restore may have lost the delivery records of messages up to this ID
 }
 
 func (c *claimJob) scan(rows pgx.Rows) error {
 	var row claimedRow
 	targets := []any{
-		&row.request, &row.delivery, &row.leaseUntil, &row.id, &row.origin, &row.key, &row.priority, &row.attempt, &row.publishedAt,
-		&row.contentType, &row.headers, &row.payload, &row.source, &row.causes, &row.read, &row.restoredUpTo,
+		&row.waiterNumber, &row.delivery, &row.leaseUntil, &row.id, &row.origin, &row.key, &row.priority, &row.attempt, &row.publishedAt,
+		&row.contentType, &row.headers, &row.payload, &row.sourceChannelID, &row.causes, &row.readAt, &row.restoredUpTo,
 	}
 	_, err := pgx.ForEachRow(rows, targets, func() error {
-		if row.request < 1 || int(row.request) > len(c.waiters) {
-			return fmt.Errorf("claim from %s: request %d of %d", c.channel.Name, row.request, len(c.waiters))
+		if row.waiterNumber < 1 || int(row.waiterNumber) > len(c.waiters) {
+			return fmt.Errorf("claim from %s: request %d of %d", c.channel.Name, row.waiterNumber, len(c.waiters))
 		}
-		w := c.waiters[row.request-1]
+		w := c.waiters[row.waiterNumber-1]
 		if w.deliveries == nil {
-			w.deliveries = make([]Delivery, 0, min(w.want, c.expectedMessages+1))
-			w.leaseEnd = time.Now().Add(row.leaseUntil.Sub(row.read))
+			w.deliveries = make([]Delivery, 0, min(w.wantedMessages, c.expectedMessages+1))
+			w.leaseEnd = time.Now().Add(row.leaseUntil.Sub(row.readAt))
 		}
-		d, err := row.convert(c.channel)
+		d, err := row.toDelivery(c.channel)
 		w.deliveries = append(w.deliveries, d)
 		return err
 	})
 	return err
 }
 
-func (c *claimedRow) convert(ch core.Channel) (d Delivery, err error) {
+func (c *claimedRow) toDelivery(ch core.Channel) (d Delivery, err error) {
 	d = Delivery{
 		Receipt:         eventstore.Receipt{Delivery: eventstore.Position(c.delivery), Message: eventstore.MessageID(c.id)},
 		MessageID:       eventstore.MessageID(c.id),
@@ -173,7 +173,7 @@ func (c *claimedRow) convert(ch core.Channel) (d Delivery, err error) {
 		PublishedAt:     c.publishedAt,
 		LeaseUntil:      c.leaseUntil,
 	}
-	if source := eventstore.ChannelID(c.source); source != ch.ID {
+	if source := eventstore.ChannelID(c.sourceChannelID); source != ch.ID {
 		d.source = source
 	}
 	if c.contentType.Valid {
@@ -190,14 +190,14 @@ func (c *claimedRow) convert(ch core.Channel) (d Delivery, err error) {
 	return d, err
 }
 
-// claimBytes limits the total size of the large payloads that a claim loads. Each waiter's first message is always
+// maxClaimPayloadBytes limits the total size of the large payloads that a claim loads. Each waiter's first message is always
 // loaded. Small payloads add at most maxClaimMessages times 8 KiB.
-const claimBytes = 16 << 20
+const maxClaimPayloadBytes = 16 << 20
 
-// contentsSQL loads the headers and payloads that leat_core.claim omitted for large messages. $1 holds the IDs of the
+// largePayloadsSQL loads the headers and payloads that leat_core.claim omitted for large messages. $1 holds the IDs of the
 // original messages. The first $2 are always loaded, and the rest only while the total payload size is within $3.
 // Summing the sizes is cheap, because octet_length reads no payload from disk.
-const contentsSQL = `-- commands.contents
+const largePayloadsSQL = `-- commands.contents
 select c.position, c.headers::text, c.payload
 from (
     select o.n, o.position, o.headers, o.payload, sum(octet_length(o.payload)) over (order by o.n) as size
@@ -206,10 +206,10 @@ from (
 ) c
 where c.n <= $2 or c.size <= $3`
 
-// readContents reads the payloads of large messages: the first message of each waiter, then
-// the second of each waiter, and so on, up to claimBytes. The other messages stay without a
+// readLargePayloads reads the payloads of large messages: the first message of each waiter, then
+// the second of each waiter, and so on, up to maxClaimPayloadBytes. The other messages stay without a
 // payload.
-func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error {
+func readLargePayloads(ctx context.Context, db stmt.Querier, waiters []*waiter) error {
 	var (
 		bare    map[int64][]*Delivery // deliveries without a payload, by origin
 		origins []int64               // in the order in which they are read
@@ -242,7 +242,7 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 	if bare == nil {
 		return nil
 	}
-	rows, err := db.Query(ctx, contentsSQL, origins, first, claimBytes)
+	rows, err := db.Query(ctx, largePayloadsSQL, origins, first, maxClaimPayloadBytes)
 	if err != nil {
 		return err
 	}
@@ -288,9 +288,9 @@ func (b *scanBounds) reachedID() int64 {
 	return 0
 }
 
-// lower rewinds the scan's start IDs to a message that may be ready again. Its priority is unknown, so all priorities
+// rewindTo rewinds the scan's start IDs to a message that may be ready again. Its priority is unknown, so all priorities
 // are rewound.
-func (b *scanBounds) lower(message int64) {
+func (b *scanBounds) rewindTo(message int64) {
 	for rank := range b {
 		b[rank] = min(b[rank], message)
 	}

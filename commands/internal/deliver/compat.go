@@ -16,7 +16,7 @@ func (dl *Deliverer) AckDirectly(ctx context.Context, req SettleRequest) (Settle
 		return SettleResult{}, err
 	}
 	job := &ackJob{settlement: s}
-	if err := stmt.Run(ctx, dl.env.DB, ackAll([]*ackJob{job}, true)); err != nil {
+	if err := stmt.Run(ctx, dl.env.DB, ackBatchStatement([]*ackJob{job}, true)); err != nil {
 		return SettleResult{}, err
 	}
 	if s.channel.FIFO || s.channel.KeysBounded {
@@ -44,11 +44,11 @@ func (dl *Deliverer) PollDirectly(ctx context.Context, req PollRequest) ([]Deliv
 		return nil, err
 	}
 	w := newWaiter(req, time.Time{})
-	w.want = req.Max
-	job := &claimJob{channel: ch, waiters: []*waiter{w}, quantum: 1}
-	err = job.completeDeliveries(ctx, dl, stmt.Run(ctx, dl.env.DB, job.claim(true)...))
-	if err == nil && len(w.excess) > 0 {
-		err = dl.releaseMany(ctx, ch.ID, w.excess, req.Consumer)
+	w.wantedMessages = req.Max
+	job := &claimJob{channel: ch, waiters: []*waiter{w}, roundRobinQuantum: 1}
+	err = job.completeDeliveries(ctx, dl, stmt.Run(ctx, dl.env.DB, job.statements(true)...))
+	if err == nil && len(w.receiptsToRelease) > 0 {
+		err = dl.releaseMany(ctx, ch.ID, w.receiptsToRelease, req.Consumer)
 	}
 	return w.deliveries, err
 }

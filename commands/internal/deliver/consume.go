@@ -40,45 +40,45 @@ type ConsumeRequest struct {
 // Next must not be called concurrently with itself, but the other methods may run alongside it. A Consumer belongs to
 // one queue, and ends when that queue is deleted.
 type Consumer struct {
-	deliverer     *Deliverer
-	channel       core.Channel
-	request       ConsumeRequest
-	lease         time.Duration // fixed when the consumer starts
-	hasTTL        bool          // the queue has a message TTL
-	maxDeliveries int           // the queue's maxDeliveries when the consumer started
-	leave         func()
-	connection    eventstore.Connection // fixed when the consumer starts
-	windowChanged chan struct{}         // signals that the free space in the prefetch window has changed
-	endErr        atomic.Pointer[error] // why the consumer has to end
-	timeout       atomic.Int64          // the queue's processing timeout, as a time.Duration; watchUses updates it
-	queueLease    atomic.Int64          // the queue's current lease, as a time.Duration; watchUses updates it
-	onTimeout     atomic.Pointer[func()]
-	paused        atomic.Bool
-	releasing     atomic.Int32 // calls of Release that are running
+	deliverer          *Deliverer
+	channel            core.Channel
+	request            ConsumeRequest
+	lease              time.Duration // fixed when the consumer starts
+	hasTTL             bool          // the queue has a message TTL
+	maxDeliveries      int           // the queue's maxDeliveries when the consumer started
+	endCommand         func()
+	connection         eventstore.Connection // fixed when the consumer starts
+	windowChanged      chan struct{}         // signals that the free space in the prefetch window has changed
+	endErr             atomic.Pointer[error] // why the consumer has to end
+	processingTimeout  atomic.Int64          // the queue's processing timeout, as a time.Duration; reconcileConsumers updates it
+	queueLease         atomic.Int64          // the queue's current lease, as a time.Duration; reconcileConsumers updates it
+	onTimeoutChange    atomic.Pointer[func()]
+	paused             atomic.Bool
+	releasesInProgress atomic.Int32 // calls of Release that are running
 
 	// Guarded by uses.mu.
-	use          *queueUse
-	registeredAt *time.Time // when the consumer registered, by the database's clock
+	queueConsumers *queueConsumers
+	registeredAt   *time.Time // when the consumer registered, by the database's clock
 
 	// Only Next and Close use these fields, which have one caller at a time.
-	dispatcher *dispatcher
-	waiter     *waiter // nil while the consumer is not waiting for messages
-	onRevoke   func(Revocation)
-	onSilence  func()
+	dispatcher     *dispatcher
+	waiter         *waiter // nil while the consumer is not waiting for messages
+	onRevoke       func(Revocation)
+	onUnresponsive func()
 
-	mu                sync.Mutex
-	outstanding       outstanding
-	closed            bool
-	revoked           []Revocation // revocations not yet passed to onRevoke
-	coolDownUntil     time.Time    // after its messages were revoked, the consumer gets none until this time
-	operatorReleasing bool         // an operator is still releasing this consumer's messages, so deliveries stay paused
-	liveness          liveness
-	longHold          longHold
-	waiting           bool          // Next is running
-	flushNow          chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
+	mu                 sync.Mutex
+	outstanding        outstandingDeliveries
+	closed             bool
+	pendingRevocations []Revocation // revocations not yet passed to onRevoke
+	coolDownUntil      time.Time    // after its messages were revoked, the consumer gets none until this time
+	operatorReleasing  bool         // an operator is still releasing this consumer's messages, so deliveries stay paused
+	liveness           liveness
+	longHeld           longHeldDeliveries
+	waiting            bool          // Next is running
+	flushAcks          chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
 }
 
-const consumeSQL = `-- commands.consume
+const queueSettingsSQL = `-- commands.consume
 select c.id, c.mode = 'fifo', c.key_concurrency > 0, c.limit_messages + c.limit_bytes > 0, c.message_ttl > '0', c.kind,
     c.lease, c.max_deliveries, c.processing_timeout
 from leat.channels c
@@ -90,26 +90,26 @@ func (dl *Deliverer) Consume(ctx context.Context, req ConsumeRequest) (*Consumer
 	if err != nil {
 		return nil, err
 	}
-	c := &Consumer{deliverer: dl, request: req, leave: leave, windowChanged: make(chan struct{}, 1), outstanding: newOutstanding()}
-	if err := c.begin(ctx); err != nil {
+	c := &Consumer{deliverer: dl, request: req, endCommand: leave, windowChanged: make(chan struct{}, 1), outstanding: newOutstandingDeliveries()}
+	if err := c.validateAndRegister(ctx); err != nil {
 		leave()
 		return nil, err
 	}
 	return c, nil
 }
 
-func (c *Consumer) begin(ctx context.Context) error {
+func (c *Consumer) validateAndRegister(ctx context.Context) error {
 	if p := c.request.Prefetch; p < 1 || p > check.MaxPrefetch {
 		var f check.Faults
 		f.Invalid(-1, "prefetch", "must be from 1 to %d", check.MaxPrefetch)
 		return f.Err()
 	}
-	poll := c.poll(1)
+	poll := c.newPollRequest(1)
 	if err := c.deliverer.checkPoll(&poll); err != nil {
 		return err
 	}
 	// The cache may hold a queue that was deleted, so this reads the database.
-	if err := c.find(ctx); err != nil {
+	if err := c.loadQueueSettings(ctx); err != nil {
 		return err
 	}
 	if c.request.Lease != 0 {
@@ -119,8 +119,8 @@ func (c *Consumer) begin(ctx context.Context) error {
 	return c.deliverer.register(ctx, c)
 }
 
-// find loads the ID and settings of the consumer's queue from the database.
-func (c *Consumer) find(ctx context.Context) error {
+// loadQueueSettings loads the ID and settings of the consumer's queue from the database.
+func (c *Consumer) loadQueueSettings(ctx context.Context) error {
 	name, ch := c.request.Queue, &c.channel
 	if !eventstore.IsName(name) {
 		return core.ChannelNotFound(name)
@@ -129,7 +129,7 @@ func (c *Consumer) find(ctx context.Context) error {
 		kind    string
 		timeout time.Duration
 	)
-	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.hasTTL, &kind, &c.lease, &c.maxDeliveries, &timeout)
+	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, queueSettingsSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.hasTTL, &kind, &c.lease, &c.maxDeliveries, &timeout)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return core.ChannelNotFound(name)
@@ -139,7 +139,7 @@ func (c *Consumer) find(ctx context.Context) error {
 		return eventstore.NoQueue(name, kind)
 	}
 	ch.Name = name
-	c.timeout.Store(int64(timeout))
+	c.processingTimeout.Store(int64(timeout))
 	c.queueLease.Store(int64(c.lease))
 	return nil
 }
@@ -160,7 +160,9 @@ func (c *Consumer) LeaseOutdated() bool {
 }
 
 // ProcessingTimeout returns the queue's processing timeout, or 0. It reflects a policy change within about a second.
-func (c *Consumer) ProcessingTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
+func (c *Consumer) ProcessingTimeout() time.Duration {
+	return time.Duration(c.processingTimeout.Load())
+}
 
 // MaxDeliveries returns the queue's limit on delivery attempts, as of when the consumer started.
 func (c *Consumer) MaxDeliveries() int { return c.maxDeliveries }
@@ -180,7 +182,7 @@ func (c *Consumer) Independent() bool {
 	return !c.channel.FIFO && !c.channel.KeysBounded && !c.channel.Limited && !c.hasTTL
 }
 
-func (c *Consumer) poll(room int) PollRequest {
+func (c *Consumer) newPollRequest(room int) PollRequest {
 	r := c.request
 	return PollRequest{Queue: r.Queue, Consumer: r.Consumer, Max: room, Lease: c.nextLease(), RoutingKeys: r.RoutingKeys}
 }
@@ -202,10 +204,10 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 		room, next := c.freeSlots()
 		c.joinWaiters(room)
 		c.notifyRevoked()
-		c.notifySilence()
+		c.notifyUnresponsive()
 		var done, failed <-chan struct{}
 		if c.waiter != nil {
-			done, failed = c.waiter.done, c.waiter.newError
+			done, failed = c.waiter.done, c.waiter.errChanged
 		}
 		select {
 		case <-done:
@@ -235,7 +237,7 @@ func (c *Consumer) freeSlots() (room int, next <-chan time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	end := c.expire(now)
+	end := c.expireLeases(now)
 	away := now.Before(c.coolDownUntil)
 	if away && (end.IsZero() || c.coolDownUntil.Before(end)) {
 		end = c.coolDownUntil
@@ -254,12 +256,12 @@ func (c *Consumer) freeSlots() (room int, next <-chan time.Time) {
 func (c *Consumer) joinWaiters(room int) {
 	switch {
 	case c.waiter != nil:
-		if c.dispatcher.resize(c.waiter, room, c.nextLease()) {
+		if c.dispatcher.updateWaiterLimits(c.waiter, room, c.nextLease()) {
 			c.waiter = nil
 		}
 	case room > 0:
-		c.waiter = newConsumerWaiter(c.poll(room), c.request.Priority)
-		c.dispatcher = c.deliverer.join(c.channel, c.waiter, false)
+		c.waiter = newConsumerWaiter(c.newPollRequest(room), c.request.Priority)
+		c.dispatcher = c.deliverer.joinDispatcher(c.channel, c.waiter, false)
 	}
 }
 
@@ -271,47 +273,47 @@ func (c *Consumer) takeDeliveries() ([]Delivery, error) {
 	if w.err != nil {
 		return nil, w.err
 	}
-	if !c.keep(w) {
+	if !c.acceptDeliveries(w) {
 		c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, receiptsOf(w.deliveries))
 		return nil, nil
 	}
 	return w.deliveries, nil
 }
 
-func (c *Consumer) keep(w *waiter) bool {
+func (c *Consumer) acceptDeliveries(w *waiter) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.detectExternalRelease(w.deliveries)
-	if c.expire(now); now.Before(c.coolDownUntil) || c.liveness != livenessActive {
+	if c.expireLeases(now); now.Before(c.coolDownUntil) || c.liveness != livenessActive {
 		return false
 	}
 	timeout := c.ProcessingTimeout()
-	end := leaseEnd{at: w.leaseEnd, timeout: timeout > 0 && timeout <= w.req.Lease}
+	end := leaseEnd{at: w.leaseEnd, isProcessingTimeout: timeout > 0 && timeout <= w.req.Lease}
 	c.outstanding.add(receiptsOf(w.deliveries), end, func(i int) int { return w.deliveries[i].Attempt })
 	return true
 }
 
-// drop removes deliveries from the outstanding ones, whatever became of them.
-func (c *Consumer) drop(receipts []eventstore.Receipt) {
+// removeOutstanding removes deliveries from the outstanding ones, whatever became of them.
+func (c *Consumer) removeOutstanding(receipts []eventstore.Receipt) {
 	c.mu.Lock()
 	n := c.outstanding.remove(receipts)
 	c.mu.Unlock()
 	if n > 0 {
-		c.wakeNext()
+		c.signalWindowChanged()
 	}
 }
 
-// wakeNext wakes Next to recheck the prefetch window.
-func (c *Consumer) wakeNext() {
+// signalWindowChanged wakes Next to recheck the prefetch window.
+func (c *Consumer) signalWindowChanged() {
 	select {
 	case c.windowChanged <- struct{}{}:
 	default:
 	}
 }
 
-// settlement validates receipts for an ack, nack or the like. They may belong to any consumer of the queue.
-func (c *Consumer) settlement(receipts []string) (settlement, error) {
+// parseSettlement validates receipts for an ack, nack or the like. They may belong to any consumer of the queue.
+func (c *Consumer) parseSettlement(receipts []string) (settlement, error) {
 	s, err := c.deliverer.checkSettle(SettleRequest{Queue: c.request.Queue, Actor: c.request.Consumer, Receipts: receipts}, "receipts")
 	s.channel = c.channel
 	return s, err
@@ -320,18 +322,18 @@ func (c *Consumer) settlement(receipts []string) (settlement, error) {
 // Ack is Broker.Ack for the consumer's queue. Once it returns a result, the receipts are no longer outstanding, even
 // those that failed.
 func (c *Consumer) Ack(ctx context.Context, receipts []string) (SettleResult, error) {
-	s, err := c.settlement(receipts)
+	s, err := c.parseSettlement(receipts)
 	if err != nil {
 		return SettleResult{}, err
 	}
-	c.linger(ctx, len(s.receipts))
+	c.delayAckForBatching(ctx, len(s.receipts))
 	return c.ack(ctx, s)
 }
 
 func (c *Consumer) ack(ctx context.Context, s settlement) (SettleResult, error) {
 	result, err := c.deliverer.ackSettlement(ctx, s)
 	if err == nil {
-		c.drop(s.receipts)
+		c.removeOutstanding(s.receipts)
 		c.endCoolDown()
 	}
 	return result, err
@@ -340,16 +342,16 @@ func (c *Consumer) ack(ctx context.Context, s settlement) (SettleResult, error) 
 // Nack is Broker.Nack for the consumer's queue. Once it returns a result, all its receipts free their prefetch slots,
 // even failed ones.
 func (c *Consumer) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
-	s, err := c.settlement(req.Receipts)
+	s, err := c.parseSettlement(req.Receipts)
 	if err != nil {
 		return SettleResult{}, err
 	}
-	if err := req.complete(); err != nil {
+	if err := req.setDefaultsAndCheck(); err != nil {
 		return SettleResult{}, err
 	}
 	result, err := c.deliverer.nackSettlement(ctx, s, req)
 	if err == nil {
-		c.drop(s.receipts)
+		c.removeOutstanding(s.receipts)
 	}
 	return result, err
 }
@@ -363,15 +365,15 @@ func (c *Consumer) Release(ctx context.Context, receipts []string) (SettleResult
 // Snooze is Broker.Snooze for the consumer's queue. Once it returns a result, all its receipts free their prefetch
 // slots, even failed ones.
 func (c *Consumer) Snooze(ctx context.Context, receipts []string, delay time.Duration) (SettleResult, error) {
-	s, err := c.settlement(receipts)
+	s, err := c.parseSettlement(receipts)
 	if err != nil {
 		return SettleResult{}, err
 	}
-	c.releasing.Add(1)
-	defer c.releasing.Add(-1)
+	c.releasesInProgress.Add(1)
+	defer c.releasesInProgress.Add(-1)
 	result, err := c.deliverer.releaseSettlement(ctx, s, delay)
 	if err == nil {
-		c.drop(s.receipts)
+		c.removeOutstanding(s.receipts)
 	}
 	return result, err
 }
@@ -387,7 +389,7 @@ func (c *Consumer) Close() {
 	if closed {
 		return
 	}
-	defer c.leave()
+	defer c.endCommand()
 	if c.waiter != nil {
 		receipts = append(receipts, receiptsOf(c.dispatcher.withdraw(c.waiter))...)
 	}
@@ -408,7 +410,9 @@ func (c *Consumer) Stop() {
 func (c *Consumer) SetPrefetch(n int) { c.request.Prefetch = n }
 
 // Free releases a delivery's slot in the prefetch window before it is settled.
-func (c *Consumer) Free(receipt eventstore.Receipt) { c.drop([]eventstore.Receipt{receipt}) }
+func (c *Consumer) Free(receipt eventstore.Receipt) {
+	c.removeOutstanding([]eventstore.Receipt{receipt})
+}
 
 // AckReceipts is Ack for receipts of this consumer's deliveries.
 func (c *Consumer) AckReceipts(ctx context.Context, receipts []eventstore.Receipt) error {
@@ -418,11 +422,11 @@ func (c *Consumer) AckReceipts(ctx context.Context, receipts []eventstore.Receip
 
 // OnTimeoutChange sets a callback that runs in its own goroutine when ProcessingTimeout changes. Existing leases keep
 // the old timeout until they are extended, so a caller that extends them with Hold must call Hold again after a change.
-func (c *Consumer) OnTimeoutChange(changed func()) { c.onTimeout.Store(&changed) }
+func (c *Consumer) OnTimeoutChange(changed func()) { c.onTimeoutChange.Store(&changed) }
 
-func (c *Consumer) setTimeout(timeout time.Duration) {
-	old := time.Duration(c.timeout.Swap(int64(timeout)))
-	if changed := c.onTimeout.Load(); changed != nil && old != timeout {
+func (c *Consumer) setProcessingTimeout(timeout time.Duration) {
+	old := time.Duration(c.processingTimeout.Swap(int64(timeout)))
+	if changed := c.onTimeoutChange.Load(); changed != nil && old != timeout {
 		go (*changed)()
 	}
 }

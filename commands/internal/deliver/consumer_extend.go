@@ -24,7 +24,7 @@ func (c *Consumer) Extend(ctx context.Context, receipts []string, lease time.Dur
 func (c *Consumer) ExtendPrefetched(
 	ctx context.Context, receipts []string, lease time.Duration, running func(eventstore.Receipt) time.Duration,
 ) (SettleResult, time.Time, error) {
-	s, err := c.settlement(receipts)
+	s, err := c.parseSettlement(receipts)
 	if err != nil {
 		return SettleResult{}, time.Time{}, err
 	}
@@ -47,11 +47,11 @@ func (c *Consumer) ExtendPrefetched(
 			}
 		}
 	}
-	e, err := c.deliverer.extendSettlement(ctx, s, span, times)
+	e, err := c.deliverer.extendLeases(ctx, s, span, times)
 	if err == nil {
 		c.recordExtension(e, mine)
 	}
-	return e.SettleResult, e.until, err
+	return e.SettleResult, e.earliestLeaseEnd, err
 }
 
 // Hold extends the lease of each unsettled delivery that has less than half of the consumer's lease duration left.
@@ -62,7 +62,7 @@ func (c *Consumer) Hold(ctx context.Context) error {
 	c.mu.Unlock()
 	for part := range slices.Chunk(receipts, check.MaxReceipts) {
 		s := settlement{channel: c.channel, actor: c.request.Consumer, receipts: part}
-		e, err := c.deliverer.extendSettlement(ctx, s, stmt.Interval(c.lease), nil)
+		e, err := c.deliverer.extendLeases(ctx, s, stmt.Interval(c.lease), nil)
 		if err != nil {
 			return err
 		}
@@ -86,19 +86,19 @@ func (c *Consumer) attempts(receipts []eventstore.Receipt) map[eventstore.Receip
 
 // recordExtension records the new deadlines after a lease extension, even if the old leases have expired meanwhile. It does so
 // only for this consumer's own receipts, which are the keys of the given map.
-func (c *Consumer) recordExtension(e extension, mine map[eventstore.Receipt]int) {
-	defer c.wakeNext() // Next must reset its lease expiry timer
+func (c *Consumer) recordExtension(e extendResult, mine map[eventstore.Receipt]int) {
+	defer c.signalWindowChanged() // Next must reset its lease expiry timer
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, f := range e.Failed {
 		r, _ := eventstore.ParseReceipt(f.Receipt) // cannot fail: it was formatted from a Receipt
 		// Report a failed extension as a lost delivery, unless the message was acked: a handler may ack elsewhere, such
 		// as in a transaction, and keep running.
-		if lost := []eventstore.Receipt{r}; c.outstanding.remove(lost) > 0 && f.Message != failures[outcomeAcked].Message {
+		if lost := []eventstore.Receipt{r}; c.outstanding.remove(lost) > 0 && f.Message != failureByOutcome[outcomeAcked].Message {
 			c.revoke(lost, e.overdue[r])
 		}
 	}
-	for end, receipts := range e.leases {
+	for end, receipts := range e.receiptsByLeaseEnd {
 		receipts = slices.DeleteFunc(receipts, func(r eventstore.Receipt) bool {
 			h, known := c.outstanding.byMessage[r.Message]
 			return mine[r] == 0 || known && h.delivery != r.Delivery

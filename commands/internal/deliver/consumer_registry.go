@@ -20,24 +20,24 @@ import (
 // consumerRegistry is the registry of this broker's consumers. Their counts are shared with other brokers in leat.queue_uses.
 type consumerRegistry struct {
 	mu              sync.Mutex
-	queues          map[eventstore.ChannelID]*queueUse
+	queues          map[eventstore.ChannelID]*queueConsumers
 	addedSinceCount bool // a consumer was added since the consumers were last counted
 }
 
-// queueUse has the consumers of a queue. The mutex of uses guards its fields.
-type queueUse struct {
-	id              eventstore.ChannelID
-	consumers       []*Consumer   // in the order of their arrival
-	stale           bool          // leat.queue_uses does not have these consumers yet
-	registeredFirst bool          // no other broker has a single active consumer that registered earlier
-	writeLock       chan struct{} // mutex that serializes this queue's writes to leat.queue_uses
+// queueConsumers has the consumers of a queue. The mutex of uses guards its fields.
+type queueConsumers struct {
+	id               eventstore.ChannelID
+	consumers        []*Consumer   // in the order of their arrival
+	needsSave        bool          // leat.queue_uses does not have these consumers yet
+	ownsSingleActive bool          // no other broker has a single active consumer that registered earlier
+	writeLock        chan struct{} // mutex that serializes this queue's writes to leat.queue_uses
 }
 
 // queue returns the consumers of a queue. The caller holds mu.
-func (u *consumerRegistry) queue(id eventstore.ChannelID) *queueUse {
+func (u *consumerRegistry) queue(id eventstore.ChannelID) *queueConsumers {
 	q := u.queues[id]
 	if q == nil {
-		q = &queueUse{id: id, writeLock: make(chan struct{}, 1)}
+		q = &queueConsumers{id: id, writeLock: make(chan struct{}, 1)}
 		u.queues[id] = q
 	}
 	return q
@@ -49,9 +49,9 @@ func (u *consumerRegistry) add(c *Consumer) error {
 	defer u.mu.Unlock()
 	q := u.queue(c.channel.ID)
 	if len(q.consumers) > 0 && (c.request.Exclusive || q.consumers[0].request.Exclusive) {
-		return queueInUse(c)
+		return queueInUseError(c)
 	}
-	q.consumers, q.stale, c.use = append(q.consumers, c), true, q
+	q.consumers, q.needsSave, c.queueConsumers = append(q.consumers, c), true, q
 	u.addedSinceCount = true
 	return nil
 }
@@ -59,20 +59,20 @@ func (u *consumerRegistry) add(c *Consumer) error {
 func (u *consumerRegistry) remove(c *Consumer) (found bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	q := c.use
+	q := c.queueConsumers
 	i := slices.Index(q.consumers, c)
 	if i < 0 {
 		return false
 	}
 	if q.firstSingleActive() == c {
-		q.registeredFirst = false // the next single active consumer may be on another broker
+		q.ownsSingleActive = false // the next single active consumer may be on another broker
 	}
-	q.consumers, q.stale = slices.Delete(q.consumers, i, i+1), true
+	q.consumers, q.needsSave = slices.Delete(q.consumers, i, i+1), true
 	return true
 }
 
 // firstSingleActive returns the first consumer in single-active-consumer mode, or nil.
-func (q *queueUse) firstSingleActive() *Consumer {
+func (q *queueConsumers) firstSingleActive() *Consumer {
 	if i := slices.IndexFunc(q.consumers, func(c *Consumer) bool { return c.request.Single }); i >= 0 {
 		return q.consumers[i]
 	}
@@ -80,19 +80,19 @@ func (q *queueUse) firstSingleActive() *Consumer {
 }
 
 // singleActiveSince returns when the first consumer in single-active-consumer mode registered, or nil.
-func (q *queueUse) singleActiveSince() *time.Time {
+func (q *queueConsumers) singleActiveSince() *time.Time {
 	if c := q.firstSingleActive(); c != nil {
 		return c.registeredAt
 	}
 	return nil
 }
 
-// setActive records whether the queue's single active consumer, the earliest across all brokers, is on this broker.
-func (q *queueUse) setActive(first bool) {
-	if q.registeredFirst != first {
-		q.registeredFirst = first
+// setOwnsSingleActive records whether the queue's single active consumer, the earliest across all brokers, is on this broker.
+func (q *queueConsumers) setOwnsSingleActive(first bool) {
+	if q.ownsSingleActive != first {
+		q.ownsSingleActive = first
 		if c := q.firstSingleActive(); c != nil {
-			c.wakeNext()
+			c.signalWindowChanged()
 		}
 	}
 }
@@ -101,10 +101,10 @@ func (q *queueUse) setActive(first bool) {
 func (u *consumerRegistry) isActive(c *Consumer) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return c.use.registeredFirst && c.use.firstSingleActive() == c
+	return c.queueConsumers.ownsSingleActive && c.queueConsumers.firstSingleActive() == c
 }
 
-func queueInUse(c *Consumer) *eventstore.Error {
+func queueInUseError(c *Consumer) *eventstore.Error {
 	if c.request.Exclusive {
 		return eventstore.NewError(eventstore.QueueInUse, "The queue %s has a consumer already, so it cannot have an exclusive one.", c.channel.Name)
 	}
@@ -121,7 +121,7 @@ select c.id
 from leat.channels c
 where c.id = $1 and c.deleted_at is null
 for no key update`
-	noteConsumersSQL = `-- commands.noteConsumers
+	saveConsumersSQL = `-- commands.noteConsumers
 insert into leat.queue_uses as u (channel_id, broker, consumers, exclusive, single_since, used_until, connected)
 select c.id, $2, $3, $4, case when $5 then coalesce($6, now_) end, now_, $7::jsonb
 from leat.channels c
@@ -141,17 +141,17 @@ returning u.used_until, ` + isFirstSingleActiveSQL
     where o.channel_id = u.channel_id and o.broker <> u.broker and o.single_since < u.single_since))`
 )
 
-// leaveSQL deregisters consumers in leat.queue_uses. Callers append a condition.
-const leaveSQL = `
+// unregisterPrefixSQL deregisters consumers in leat.queue_uses. Callers append a condition.
+const unregisterPrefixSQL = `
 update leat.queue_uses u
 set consumers = 0, exclusive = false, single_since = null, used_until = clock_timestamp()
 where u.consumers > 0 and `
 
-const leaveQueueSQL = `-- commands.leaveQueue` + leaveSQL + `u.channel_id = $1 and u.broker = $2`
+const unregisterConsumersSQL = `-- commands.leaveQueue` + unregisterPrefixSQL + `u.channel_id = $1 and u.broker = $2`
 
-// saveQueueUse writes a queue's consumers to leat.queue_uses, unless another call has done so meanwhile. It returns
+// saveQueueConsumers writes a queue's consumers to leat.queue_uses, unless another call has done so meanwhile. It returns
 // queue_in_use on a conflict with an Exclusive consumer.
-func (dl *Deliverer) saveQueueUse(ctx context.Context, q *queueUse) error {
+func (dl *Deliverer) saveQueueConsumers(ctx context.Context, q *queueConsumers) error {
 	select {
 	case q.writeLock <- struct{}{}:
 		defer func() { <-q.writeLock }()
@@ -160,9 +160,9 @@ func (dl *Deliverer) saveQueueUse(ctx context.Context, q *queueUse) error {
 	}
 	u := &dl.registry
 	u.mu.Lock()
-	stale, consumers, since := q.stale, slices.Clone(q.consumers), q.singleActiveSince()
+	stale, consumers, since := q.needsSave, slices.Clone(q.consumers), q.singleActiveSince()
 	single := q.firstSingleActive() != nil
-	q.stale = false
+	q.needsSave = false
 	u.mu.Unlock()
 	if !stale {
 		return nil
@@ -174,39 +174,39 @@ func (dl *Deliverer) saveQueueUse(ctx context.Context, q *queueUse) error {
 		broker       = dl.env.Notifier.Broker()
 	)
 	if len(consumers) == 0 {
-		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(leaveQueueSQL, q.id, broker))
+		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(unregisterConsumersSQL, q.id, broker))
 	} else {
 		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(shortLockTimeoutSQL, "2s"),
 			stmt.OneRow(lockQueueSQL, []any{q.id}).Then(func() error { alive = true; return nil }),
-			stmt.OneRow(noteConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connectionsJSON(consumers)}, &now, &first))
+			stmt.OneRow(saveConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connectionsJSON(consumers)}, &now, &first))
 	}
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = core.ChannelNotFound(consumers[0].channel.Name)
 		if alive {
-			err = queueInUse(consumers[0])
+			err = queueInUseError(consumers[0])
 		}
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	switch {
 	case err != nil:
-		q.stale = true
+		q.needsSave = true
 	case len(q.consumers) > 0:
 		for _, c := range consumers {
 			if c.registeredAt == nil {
 				c.registeredAt = &now
 			}
 		}
-		q.setActive(first)
-	case !q.stale:
+		q.setOwnsSingleActive(first)
+	case !q.needsSave:
 		delete(u.queues, q.id)
 	}
 	return err
 }
 
-const maxListed = 100
+const maxListedConsumers = 100
 
-// connectionsJSON returns the connection details of the first maxListed consumers, as JSON for leat.queue_uses.
+// connectionsJSON returns the connection details of the first maxListedConsumers consumers, as JSON for leat.queue_uses.
 func connectionsJSON(consumers []*Consumer) string {
 	type connection struct {
 		Consumer string    `json:"consumer"`
@@ -215,10 +215,10 @@ func connectionsJSON(consumers []*Consumer) string {
 		Since    time.Time `json:"since"`
 		heldMessages
 	}
-	list := make([]connection, min(len(consumers), maxListed))
+	list := make([]connection, min(len(consumers), maxListedConsumers))
 	for i := range list {
 		c := consumers[i]
-		list[i] = connection{c.request.Consumer, c.connection.Client, c.connection.Prefetch, c.connection.Since, c.listedHold()}
+		list[i] = connection{c.request.Consumer, c.connection.Client, c.connection.Prefetch, c.connection.Since, c.reportedHeldMessages()}
 	}
 	text, _ := json.Marshal(list) // cannot fail for these types
 	return string(text)
@@ -229,14 +229,14 @@ func (dl *Deliverer) register(ctx context.Context, c *Consumer) error {
 	if err := dl.registry.add(c); err != nil {
 		return err
 	}
-	err := dl.saveQueueUse(ctx, c.use)
+	err := dl.saveQueueConsumers(ctx, c.queueConsumers)
 	if err != nil {
 		dl.registry.remove(c)
 	}
 	return err
 }
 
-// unregisterTimeout is how long a closing consumer waits for leat.queue_uses to be updated. After an error, watchUses retries.
+// unregisterTimeout is how long a closing consumer waits for leat.queue_uses to be updated. After an error, reconcileConsumers retries.
 const unregisterTimeout = time.Second
 
 // unregister undoes register. It is idempotent.
@@ -246,18 +246,18 @@ func (dl *Deliverer) unregister(c *Consumer) {
 	}
 	ctx, cancel := context.WithTimeout(dl.env.Work, unregisterTimeout)
 	defer cancel()
-	_ = dl.saveQueueUse(ctx, c.use)
+	_ = dl.saveQueueConsumers(ctx, c.queueConsumers)
 }
 
 const (
 	// Deregisters the consumers of dead brokers after a grace period, because a broker that has just started or lost
 	// its connection may not be in leat.brokers yet.
-	endDeadUsesSQL = `-- commands.endDeadUses` + leaveSQL + `u.broker <> $1
+	unregisterDeadBrokersSQL = `-- commands.endDeadUses` + unregisterPrefixSQL + `u.broker <> $1
   and u.used_until < clock_timestamp() - $2::interval and leat_core.broker_is_dead(u.broker)`
 
 	// Prunes old rows of leat.queue_uses. All that must be kept is a queue's most recent use, and whether it ever had a
 	// consumer.
-	pruneUsesSQL = `-- commands.pruneUses
+	pruneRegistrationsSQL = `-- commands.pruneUses
 delete from leat.queue_uses u
 using leat.channels c
 where c.id = u.channel_id and u.consumers = 0
@@ -265,7 +265,7 @@ where c.id = u.channel_id and u.consumers = 0
     select from leat.queue_uses o
     where o.channel_id = u.channel_id and (o.used_until, o.ctid) > (u.used_until, u.ctid) and (o.broker is not null or u.broker is null)))`
 
-	ownUsesSQL = `-- commands.ownUses
+	ownRegistrationsSQL = `-- commands.ownUses
 select u.channel_id, u.consumers, u.single_since, ` + isFirstSingleActiveSQL + `,
     coalesce((select c.processing_timeout from leat.channels c where c.id = u.channel_id), '0'),
     coalesce((select c.lease from leat.channels c where c.id = u.channel_id), '0'),
@@ -273,13 +273,13 @@ select u.channel_id, u.consumers, u.single_since, ` + isFirstSingleActiveSQL + `
 from leat.queue_uses u
 where u.broker = $1 and u.consumers > 0`
 
-	sameUsesSQL = `-- commands.sameUses
+	registryUnchangedSQL = `-- commands.sameUses
 select (select sum(u.consumers) from leat.queue_uses u where u.broker = $1) is not distinct from $2::bigint
    and not exists (select from leat.consumer_orders o where o.broker = $1 and o.connections is null and o.expires_at > clock_timestamp())`
 )
 
-// ownUse is a row of this broker in leat.queue_uses.
-type ownUse struct {
+// registrationRow is a row of this broker in leat.queue_uses.
+type registrationRow struct {
 	Queue     eventstore.ChannelID
 	Consumers int
 	Since     *time.Time
@@ -289,48 +289,48 @@ type ownUse struct {
 	Ordered   bool          // leat.consumer_orders asks this broker to release a consumer's messages
 }
 
-// watchUses deregisters the consumers of dead brokers, processes leat.consumer_orders, and activates Single consumers
+// reconcileConsumers deregisters the consumers of dead brokers, processes leat.consumer_orders, and activates Single consumers
 // whose turn has come. It also reconciles leat.queue_uses with this broker's consumers: a crash may have lost rows, or
 // another broker may have taken this one for dead.
-func (dl *Deliverer) watchUses(ctx context.Context) error {
+func (dl *Deliverer) reconcileConsumers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
-	if err := dl.tracker.ReportService(ctx); err != nil {
+	if err := dl.usageTracker.ReportService(ctx); err != nil {
 		return err
 	}
 	var (
 		broker = dl.env.Notifier.Broker()
-		rows   []ownUse
+		rows   []registrationRow
 		errs   []error
 		same   bool
 	)
 	tidyAnd := func(read stmt.Statement) error {
-		return stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(endDeadUsesSQL, broker, eventstore.BrokerLife), stmt.NoRow(pruneUsesSQL), read)
+		return stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(unregisterDeadBrokersSQL, broker, eventstore.BrokerLife), stmt.NoRow(pruneRegistrationsSQL), read)
 	}
 	if queues, consumers, steady := dl.registry.counts(); !steady {
-		dl.useScan.Reset()
+		dl.registryScan.Reset()
 	} else if queues == 0 && supervise.Idle(ctx, "consumer registry") {
 		return nil
-	} else if !dl.useScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
-		if err := tidyAnd(stmt.OneRow(sameUsesSQL, []any{broker, consumers}, &same)); err != nil || same {
-			dl.registry.checkLongHolds()
+	} else if !dl.registryScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
+		if err := tidyAnd(stmt.OneRow(registryUnchangedSQL, []any{broker, consumers}, &same)); err != nil || same {
+			dl.registry.checkLongHeld()
 			return err
 		}
 	}
-	err := tidyAnd(stmt.Statement{SQL: ownUsesSQL, Args: []any{broker}, Read: func(found pgx.Rows) (err error) {
-		rows, err = pgx.CollectRows(found, pgx.RowToStructByPos[ownUse])
+	err := tidyAnd(stmt.Statement{SQL: ownRegistrationsSQL, Args: []any{broker}, Read: func(found pgx.Rows) (err error) {
+		rows, err = pgx.CollectRows(found, pgx.RowToStructByPos[registrationRow])
 		return err
 	}})
 	if err != nil {
-		dl.useScan.Reset()
+		dl.registryScan.Reset()
 		return err
 	}
 	if len(rows) > 0 && rows[0].Ordered {
-		errs = append(errs, dl.processOrders(ctx))
+		errs = append(errs, dl.processReleaseRequests(ctx))
 	}
-	dl.registry.checkLongHolds()
-	for _, q := range dl.registry.compare(rows) {
-		switch err := dl.saveQueueUse(ctx, q); {
+	dl.registry.checkLongHeld()
+	for _, q := range dl.registry.outOfSyncQueues(rows) {
+		switch err := dl.saveQueueConsumers(ctx, q); {
 		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // end the consumers: with a full prefetch window, they would not see the error
 			dl.registry.endConsumers(q, err)
 		default:
@@ -348,16 +348,16 @@ func (u *consumerRegistry) counts() (queues, consumers int, steady bool) {
 	steady, u.addedSinceCount = !u.addedSinceCount, false
 	for _, q := range u.queues {
 		consumers += len(q.consumers)
-		steady = steady && !q.stale && q.firstSingleActive() == nil
+		steady = steady && !q.needsSave && q.firstSingleActive() == nil
 	}
 	return len(u.queues), consumers, steady
 }
 
-// compare returns the queues whose rows in leat.queue_uses are wrong.
-func (u *consumerRegistry) compare(rows []ownUse) (wrong []*queueUse) {
+// outOfSyncQueues returns the queues whose rows in leat.queue_uses are wrong.
+func (u *consumerRegistry) outOfSyncQueues(rows []registrationRow) (wrong []*queueConsumers) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	known := make(map[eventstore.ChannelID]ownUse, len(rows))
+	known := make(map[eventstore.ChannelID]registrationRow, len(rows))
 	for _, row := range rows {
 		known[row.Queue] = row
 		u.queue(row.Queue) // creates an entry even if the queue has no local consumers
@@ -366,17 +366,17 @@ func (u *consumerRegistry) compare(rows []ownUse) (wrong []*queueUse) {
 		row, since := known[id], q.singleActiveSince()
 		for _, c := range q.consumers {
 			if row.Queue != 0 {
-				c.setTimeout(row.Timeout)
+				c.setProcessingTimeout(row.Timeout)
 				if c.queueLease.Swap(int64(row.Lease)) != int64(row.Lease) {
-					c.wakeNext()
+					c.signalWindowChanged()
 				}
 			}
 		}
 		same := row.Since == since || row.Since != nil && since != nil && row.Since.Equal(*since)
-		if !q.stale && same && row.Consumers == len(q.consumers) {
-			q.setActive(row.First)
+		if !q.needsSave && same && row.Consumers == len(q.consumers) {
+			q.setOwnsSingleActive(row.First)
 		} else {
-			q.stale = true
+			q.needsSave = true
 			wrong = append(wrong, q)
 		}
 	}
@@ -384,16 +384,16 @@ func (u *consumerRegistry) compare(rows []ownUse) (wrong []*queueUse) {
 }
 
 // endConsumers ends all consumers of a queue with an error.
-func (u *consumerRegistry) endConsumers(q *queueUse, err error) {
+func (u *consumerRegistry) endConsumers(q *queueConsumers, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, c := range q.consumers {
 		c.endErr.Store(&err)
-		c.wakeNext()
+		c.signalWindowChanged()
 	}
 }
 
-const consumersSQL = `-- commands.consumers
+const countConsumersSQL = `-- commands.consumers
 select coalesce(sum(u.consumers), 0)
 from leat.channels c
 left join leat.queue_uses u on u.channel_id = c.id
@@ -402,7 +402,7 @@ group by c.id`
 
 // Consumers implements commands.Broker.Consumers.
 func (dl *Deliverer) Consumers(ctx context.Context, queue string) (n int, err error) {
-	err = stmt.QueryRow(ctx, dl.env.Pool, consumersSQL, []any{queue}, &n)
+	err = stmt.QueryRow(ctx, dl.env.Pool, countConsumersSQL, []any{queue}, &n)
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = core.ChannelNotFound(queue)
 	}

@@ -7,15 +7,15 @@ import "time"
 type liveness int
 
 const (
-	livenessActive liveness = iota
-	livenessSilent          // a lease has expired, and onSilence has not been called yet
+	livenessActive       liveness = iota
+	livenessUnresponsive          // a lease has expired, and onUnresponsive has not been called yet
 	livenessProbed
 )
 
 // OnSilence enables detection of unresponsive clients: whenever one of the consumer's leases expires, deliveries are
 // suspended until Heard reports a sign of life. Next invokes the given callback at the start of each suspension. Call
 // OnSilence before Next.
-func (c *Consumer) OnSilence(ask func()) { c.onSilence = ask }
+func (c *Consumer) OnSilence(ask func()) { c.onUnresponsive = ask }
 
 // Heard notes a sign of life from the client.
 func (c *Consumer) Heard() {
@@ -23,29 +23,29 @@ func (c *Consumer) Heard() {
 	defer c.mu.Unlock()
 	if c.liveness != livenessActive {
 		c.liveness = livenessActive
-		c.wakeNext()
+		c.signalWindowChanged()
 	}
 }
 
-// expire removes the deliveries whose leases have expired, and returns the next lease deadline. The caller holds mu.
-func (c *Consumer) expire(now time.Time) time.Time {
+// expireLeases removes the deliveries whose leases have expired, and returns the next lease deadline. The caller holds mu.
+func (c *Consumer) expireLeases(now time.Time) time.Time {
 	before := c.outstanding.len()
 	next, timedOut := c.outstanding.expire(now)
 	c.revoke(timedOut, true)
-	if c.outstanding.len() < before && c.onSilence != nil && c.liveness == livenessActive {
-		c.liveness = livenessSilent
+	if c.outstanding.len() < before && c.onUnresponsive != nil && c.liveness == livenessActive {
+		c.liveness = livenessUnresponsive
 	}
 	return next
 }
 
-func (c *Consumer) notifySilence() {
+func (c *Consumer) notifyUnresponsive() {
 	c.mu.Lock()
-	ask := c.liveness == livenessSilent
+	ask := c.liveness == livenessUnresponsive
 	if ask {
 		c.liveness = livenessProbed
 	}
 	c.mu.Unlock()
 	if ask {
-		c.onSilence()
+		c.onUnresponsive()
 	}
 }

@@ -12,7 +12,7 @@ func (c *Consumer) Pause(paused bool) {
 	if c.paused.Swap(paused) && !paused {
 		c.endCoolDown()
 	}
-	c.wakeNext()
+	c.signalWindowChanged()
 }
 
 // Revocation lists deliveries that a consumer has lost without settling them.
@@ -26,19 +26,19 @@ func (c *Consumer) OnRevoke(revoked func(Revocation)) { c.onRevoke = revoked }
 
 // revoke records lost deliveries, which are no longer outstanding. The caller holds mu.
 func (c *Consumer) revoke(receipts []eventstore.Receipt, timedOut bool) {
-	switch last := len(c.revoked) - 1; {
+	switch last := len(c.pendingRevocations) - 1; {
 	case len(receipts) == 0:
-	case last >= 0 && c.revoked[last].TimedOut == timedOut:
-		c.revoked[last].Receipts = append(c.revoked[last].Receipts, receipts...)
+	case last >= 0 && c.pendingRevocations[last].TimedOut == timedOut:
+		c.pendingRevocations[last].Receipts = append(c.pendingRevocations[last].Receipts, receipts...)
 	default:
-		c.revoked = append(c.revoked, Revocation{receipts, timedOut})
+		c.pendingRevocations = append(c.pendingRevocations, Revocation{receipts, timedOut})
 	}
 }
 
 func (c *Consumer) notifyRevoked() {
 	c.mu.Lock()
-	revoked := c.revoked
-	c.revoked = nil
+	revoked := c.pendingRevocations
+	c.pendingRevocations = nil
 	c.mu.Unlock()
 	for _, r := range revoked {
 		if c.onRevoke != nil {
@@ -54,7 +54,7 @@ const revokeCoolDown = 10 * time.Second
 // detectExternalRelease detects messages that are redelivered while the consumer still holds the same attempt. That means that
 // someone else released them, perhaps on another broker or from SQL. The caller holds mu.
 func (c *Consumer) detectExternalRelease(deliveries []Delivery) {
-	if c.releasing.Load() > 0 {
+	if c.releasesInProgress.Load() > 0 {
 		return
 	}
 	for i := range deliveries {
@@ -73,16 +73,16 @@ func (c *Consumer) endCoolDown() {
 	defer c.mu.Unlock()
 	if !c.coolDownUntil.IsZero() && !c.operatorReleasing {
 		c.coolDownUntil = time.Time{}
-		c.wakeNext()
+		c.signalWindowChanged()
 	}
 }
 
-// longHold describes the deliveries that a consumer has held for several seconds, for display in the consumer list. It
+// longHeldDeliveries describes the deliveries that a consumer has held for several seconds, for display in the consumer list. It
 // is empty for most consumers, which therefore cause no writes.
-type longHold struct {
-	oldest eventstore.Position // the oldest delivery at the last check
-	checks int                 // consecutive checks that found the same oldest delivery
-	listed heldMessages
+type longHeldDeliveries struct {
+	oldest          eventstore.Position // the oldest delivery at the last check
+	unchangedChecks int                 // consecutive checks that found the same oldest delivery
+	reported        heldMessages
 }
 
 type heldMessages struct {
@@ -90,36 +90,36 @@ type heldMessages struct {
 	Delivery eventstore.Position `json:"delivery,omitzero"` // the oldest outstanding delivery
 }
 
-// longHoldChecks is for how many periodic checks (watchUses) a consumer's oldest delivery must stay unsettled before the
+// checksUntilLongHeld is for how many periodic checks (reconcileConsumers) a consumer's oldest delivery must stay unsettled before the
 // consumer list shows it as long-held.
-const longHoldChecks = 3
+const checksUntilLongHeld = 3
 
-// checkLongHold checks the consumer for long-held deliveries, and reports whether the consumer list needs an update.
-func (c *Consumer) checkLongHold() (changed bool) {
+// checkLongHeld checks the consumer for long-held deliveries, and reports whether the consumer list needs an update.
+func (c *Consumer) checkLongHeld() (changed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	h, before := &c.longHold, c.longHold.listed
+	h, before := &c.longHeld, c.longHeld.reported
 	if oldest := c.outstanding.oldest(); oldest != h.oldest {
-		*h = longHold{oldest: oldest}
-	} else if h.checks++; h.checks%longHoldChecks == 0 {
-		h.listed = heldMessages{c.outstanding.len(), oldest}
+		*h = longHeldDeliveries{oldest: oldest}
+	} else if h.unchangedChecks++; h.unchangedChecks%checksUntilLongHeld == 0 {
+		h.reported = heldMessages{c.outstanding.len(), oldest}
 	}
-	return h.listed != before
+	return h.reported != before
 }
 
-func (c *Consumer) listedHold() heldMessages {
+func (c *Consumer) reportedHeldMessages() heldMessages {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.longHold.listed
+	return c.longHeld.reported
 }
 
-// checkLongHolds checks which deliveries each consumer has left unsettled for several seconds. If that has changed, it
+// checkLongHeld checks which deliveries each consumer has left unsettled for several seconds. If that has changed, it
 // flags the queue's row in leat.queue_uses for an update.
-func (u *consumerRegistry) checkLongHolds() {
+func (u *consumerRegistry) checkLongHeld() {
 	for _, c := range u.matching(func(*Consumer) bool { return true }) {
-		if c.checkLongHold() { // lock order: Consumer.mu before uses.mu
+		if c.checkLongHeld() { // lock order: Consumer.mu before uses.mu
 			u.mu.Lock()
-			c.use.stale = true
+			c.queueConsumers.needsSave = true
 			u.mu.Unlock()
 		}
 	}

@@ -17,50 +17,50 @@ import (
 
 // Deliverer serves the polls and consumers of one broker, with a dispatcher for each queue.
 type Deliverer struct {
-	env             *core.Env
-	tracker         *usage.Tracker
-	registry        consumerRegistry
-	useScan         quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by watchUses
-	rounds          *batch.Coalescer[batch.Job] // batches acks and fast delivery queries into shared transactions
-	blockedAckSlots chan struct{}               // semaphore for transactions of acks that are blocked by a lock
-	claims          chan struct{}               // semaphore for slow delivery queries, so that other commands still get connections
-	ordersMu        sync.Mutex                  // held while processing leat.consumer_orders
+	env               *core.Env
+	usageTracker      *usage.Tracker
+	registry          consumerRegistry
+	registryScan      quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by reconcileConsumers
+	sharedTxBatcher   *batch.Coalescer[batch.Job] // batches acks and fast delivery queries into shared transactions
+	blockedAckSlots   chan struct{}               // semaphore for transactions of acks that are blocked by a lock
+	slowClaimSlots    chan struct{}               // semaphore for slow delivery queries, so that other commands still get connections
+	releaseRequestsMu sync.Mutex                  // held while processing leat.consumer_orders
 
-	roundTimeout time.Duration // statement timeout of a delivery query in a shared transaction
+	sharedClaimTimeout time.Duration // statement timeout of a delivery query in a shared transaction
 
-	mu              sync.Mutex
-	dispatchers     map[eventstore.ChannelID]*dispatcher
-	blockedAcks     map[eventstore.ChannelID]*blockedAcks
-	idleAcksAt      time.Time     // time of the next or last flush of idle consumers' acks
-	fallbackRunning bool          // the fallbackCheck goroutine is running
-	checkNow        chan struct{} // triggers an immediate check for messages that arrived without a wake-up
+	mu               sync.Mutex
+	dispatchers      map[eventstore.ChannelID]*dispatcher
+	blockedAcks      map[eventstore.ChannelID]*blockedAcks
+	idleAckFlushAt   time.Time     // time of the next or last flush of idle consumers' acks
+	fallbackRunning  bool          // the fallbackCheck goroutine is running
+	fallbackCheckNow chan struct{} // triggers an immediate check for messages that arrived without a wake-up
 }
 
 // New returns a Deliverer.
 func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	dl := &Deliverer{
-		env: env, tracker: tracker,
-		registry:        consumerRegistry{queues: map[eventstore.ChannelID]*queueUse{}},
-		claims:          make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
-		dispatchers:     map[eventstore.ChannelID]*dispatcher{},
-		blockedAcks:     map[eventstore.ChannelID]*blockedAcks{},
-		blockedAckSlots: make(chan struct{}, maxConcurrentRounds),
-		checkNow:        make(chan struct{}, 1),
+		env: env, usageTracker: tracker,
+		registry:         consumerRegistry{queues: map[eventstore.ChannelID]*queueConsumers{}},
+		slowClaimSlots:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
+		dispatchers:      map[eventstore.ChannelID]*dispatcher{},
+		blockedAcks:      map[eventstore.ChannelID]*blockedAcks{},
+		blockedAckSlots:  make(chan struct{}, maxConcurrentSharedTxs),
+		fallbackCheckNow: make(chan struct{}, 1),
 
-		roundTimeout: roundTimeout,
+		sharedClaimTimeout: sharedClaimTimeout,
 	}
-	dl.rounds = dl.newRounds()
+	dl.sharedTxBatcher = dl.newSharedTxBatcher()
 	env.Notifier.Subscribe(dl.wake)
 	return dl
 }
 
-// maxConcurrentRounds limits the concurrent rounds (transactions shared by acks and deliveries), and also the concurrent
+// maxConcurrentSharedTxs limits the concurrent rounds (transactions shared by acks and deliveries), and also the concurrent
 // batches of acks that wait for a lock.
-const maxConcurrentRounds = 2
+const maxConcurrentSharedTxs = 2
 
 // Run keeps the other brokers informed of this one's consumers, until the context ends.
 func (dl *Deliverer) Run(ctx context.Context) error {
-	return dl.env.Tasks.Every(ctx, time.Second, "consumers", dl.watchUses)
+	return dl.env.Tasks.Every(ctx, time.Second, "consumers", dl.reconcileConsumers)
 }
 
 // wake makes the dispatchers of these channels look for messages.
@@ -74,7 +74,7 @@ func (dl *Deliverer) wake(channels ...eventstore.ChannelID) {
 				d.wake()
 			}
 			select {
-			case dl.checkNow <- struct{}{}: // the notifier may want more frequent checks now
+			case dl.fallbackCheckNow <- struct{}{}: // the notifier may want more frequent checks now
 			default:
 			}
 		} else if d := dl.dispatchers[id]; d != nil {

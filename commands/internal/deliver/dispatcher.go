@@ -34,41 +34,41 @@ type dispatcher struct {
 	deliverMu sync.Mutex    // held while the dispatcher, or a publish with a Reservation, delivers messages
 
 	// Guarded by the Deliverer's mu.
-	waiters         []*waiter // by priority, then in the order of their arrival
-	running         bool
-	asleep          bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
-	fallbackChecked bool      // the periodic check of all queues has covered this one since it went to sleep
-	lastClaimLarge  bool      // the last delivery query found enough messages to justify its own commit
-	maxPerWaiter    int       // maximum messages per waiter; lower if messages are large
-	lowestReleased  int64     // lowest ID of the messages released since the last delivery query
-	emptySince      time.Time // when a delivery query last emptied the queue; zero after a wake-up
-	gatherer        batch.Gatherer
+	waiters          []*waiter // by priority, then in the order of their arrival
+	running          bool
+	asleep           bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
+	fallbackChecked  bool      // the periodic check of all queues has covered this one since it went to sleep
+	lastClaimLarge   bool      // the last delivery query found enough messages to justify its own commit
+	maxPerWaiter     int       // maximum messages per waiter; lower if messages are large
+	lowestReleasedID int64     // lowest ID of the messages released since the last delivery query
+	emptySince       time.Time // when a delivery query last emptied the queue; zero after a wake-up
+	gatherer         batch.Gatherer
 
 	// State for direct delivery, in which a publish hands messages straight to a waiting poll (Reservation). Guarded by
 	// the Deliverer's mu.
-	unservedShare int           // fair share of messages for a poll that the last query left unserved; 0 if none was
-	reserveAt     time.Time     // publishes may not deliver directly to a waiting poll before this time
-	attemptDone   chan struct{} // closed when the dispatcher's current or next delivery attempt ends
+	unservedShare         int           // fair share of messages for a poll that the last query left unserved; 0 if none was
+	noDirectDeliveryUntil time.Time     // publishes may not deliver directly to a waiting poll before this time
+	attemptDone           chan struct{} // closed when the dispatcher's current or next delivery attempt ends
 
 	// These fields belong to the dispatcher's goroutine. A publish that delivers directly (Reservation) may use those
 	// that change only under the turn mutex.
-	from             scanBounds
-	settledPosition  eventstore.Position // no uncommitted message is at or below this position
-	claims           int
-	releases         sync.WaitGroup // pending releases of messages that were claimed but not handed over
-	fullScanPacer    core.Pacer
-	deliveryRate     deliveryRate
-	failed           bool // the last attempt met a temporary error
-	commitUncertain  bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
-	scanFellShort    bool // the last scan skipped the start of the queue, and found fewer messages than requested
-	expectedMessages int  // messages found by the last delivery query, as an estimate for the next
-	evicted          bool // a delivery query was dropped from a shared transaction, and none has succeeded since
+	scanStart           scanBounds
+	settledPosition     eventstore.Position // no uncommitted message is at or below this position
+	claimCount          int
+	pendingReleases     sync.WaitGroup // pending releases of messages that were claimed but not handed over
+	fullScanPacer       core.Pacer
+	deliveryRate        deliveryRate
+	lastAttemptFailed   bool // the last attempt met a temporary error
+	commitUncertain     bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
+	scanFellShort       bool // the last scan skipped the start of the queue, and found fewer messages than requested
+	expectedMessages    int  // messages found by the last delivery query, as an estimate for the next
+	evictedFromSharedTx bool // a delivery query was dropped from a shared transaction, and none has succeeded since
 
-	keysBounded bool // the queue has keyConcurrency now
+	hasKeyConcurrency bool // the queue has keyConcurrency now
 
-	rate      core.Rate // delivery rate limiter
-	perSecond float64   // this broker's share of the queue's delivery rate; 0: there is no limit
-	allowance int       // how many more messages the rate limit allows in this delivery attempt
+	rateLimiter        core.Rate // delivery rate limiter
+	rateLimitPerSecond float64   // this broker's share of the queue's delivery rate; 0: there is no limit
+	rateLimitRemaining int       // how many more messages the rate limit allows in this delivery attempt
 }
 
 // wake makes the dispatcher check for messages again. The caller holds the Deliverer's mu.
@@ -96,35 +96,35 @@ func (d *dispatcher) run() {
 		case <-d.woken:
 		case <-timer.C:
 		}
-		d.attempt()
+		d.attemptDelivery()
 	}
 }
 
-// attempt makes one attempt to deliver messages to the waiting polls.
-func (d *dispatcher) attempt() {
-	d.gather()
+// attemptDelivery makes one attempt to deliver messages to the waiting polls.
+func (d *dispatcher) attemptDelivery() {
+	d.awaitMorePolls()
 	d.deliverMu.Lock()
-	defer d.endTurn()
-	d.failed = d.round() != nil
+	defer d.unlockDelivery()
+	d.lastAttemptFailed = d.claimForAllWaiters() != nil
 }
 
-// gather waits briefly for the callers served by the last delivery query to poll again, so that one query can serve
+// awaitMorePolls waits briefly for the callers served by the last delivery query to poll again, so that one query can serve
 // them all.
-func (d *dispatcher) gather() {
+func (d *dispatcher) awaitMorePolls() {
 	d.deliverer.mu.Lock()
 	wait := d.gatherer.Wait(len(d.waiters), false)
 	d.deliverer.mu.Unlock()
 	wait()
 }
 
-// pause returns how long the dispatcher may sleep without a wake-up. If its queue is slow to scan, the dispatcher polls
+// sleepDuration returns how long the dispatcher may sleep without a wake-up. If its queue is slow to scan, the dispatcher polls
 // it itself, because the shared fallback check would delay all other queues.
-func (d *dispatcher) pause() time.Duration {
+func (d *dispatcher) sleepDuration() time.Duration {
 	switch {
-	case d.failed:
+	case d.lastAttemptFailed:
 		return retryInterval
-	case d.allowance <= 0:
-		return min(max(d.rate.Wait(time.Now()), time.Millisecond), retryInterval) // capped, because the rate limit may be raised
+	case d.rateLimitRemaining <= 0:
+		return min(max(d.rateLimiter.Wait(time.Now()), time.Millisecond), retryInterval) // capped, because the rate limit may be raised
 	case d.scanFellShort:
 		at, _ := d.fullScanPacer.Due(time.Now())
 		return min(fallbackInterval, time.Until(at))
@@ -137,7 +137,7 @@ func (d *dispatcher) pause() time.Duration {
 
 // markAsleep marks the dispatcher as sleeping, and returns for how long. needed is false if it has no waiters and can exit.
 func (d *dispatcher) markAsleep() (pause time.Duration, needed bool) {
-	pause = d.pause()
+	pause = d.sleepDuration()
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	d.running, d.fallbackChecked = len(d.waiters) > 0, false
@@ -147,16 +147,16 @@ func (d *dispatcher) markAsleep() (pause time.Duration, needed bool) {
 	return pause, d.running
 }
 
-// round tries once to lease messages for each waiting poll. It returns only temporary errors.
-func (d *dispatcher) round() error {
+// claimForAllWaiters tries once to lease messages for each waiting poll. It returns only temporary errors.
+func (d *dispatcher) claimForAllWaiters() error {
 	d.scanFellShort = false
 	d.reloadLimits()
-	open, filtering := d.waiting()
+	open, filtering := d.partitionWaiters()
 	if err := d.probeCommit(); err != nil {
 		d.finishAttempt(slices.Concat(open, filtering), err)
 		return err
 	}
-	if err := d.serve(open); err != nil {
+	if err := d.serveUnfilteredWaiters(open); err != nil {
 		d.finishAttempt(filtering, err)
 		return err
 	}
@@ -164,15 +164,15 @@ func (d *dispatcher) round() error {
 		same, others := splitByFilter(filtering)
 		group, rest := d.takeWaiters(same)
 		filtering = slices.Concat(rest, others)
-		if d.allowance <= 0 {
+		if d.rateLimitRemaining <= 0 {
 			d.finishAttempt(filtering, nil)
 			return nil
 		}
 		if len(group) == 0 {
 			continue // all polls of this group have stopped waiting
 		}
-		_, err := d.claimAlone(&claimJob{channel: d.channel, waiters: group, quantum: 1})
-		if d.finishAttempt(group, err); temporary(err) {
+		_, err := d.claimInOwnTransaction(&claimJob{channel: d.channel, waiters: group, roundRobinQuantum: 1})
+		if d.finishAttempt(group, err); isTemporary(err) {
 			d.finishAttempt(filtering, err)
 			return err
 		}
@@ -193,13 +193,13 @@ func splitByFilter(filtering []*waiter) (same, others []*waiter) {
 	return same, others
 }
 
-// waiting returns the waiting polls in order, in two lists: those that accept any message, and those that filter by
+// partitionWaiters returns the waiting polls in order, in two lists: those that accept any message, and those that filter by
 // routing key.
-func (d *dispatcher) waiting() (open, filtering []*waiter) {
+func (d *dispatcher) partitionWaiters() (open, filtering []*waiter) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	for _, w := range d.waiters {
-		if w.filters() {
+		if w.hasKeyFilter() {
 			filtering = append(filtering, w)
 		} else {
 			open = append(open, w)
@@ -214,47 +214,47 @@ func (d *dispatcher) takeWaiters(line []*waiter) (group, rest []*waiter) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	d.gatherer.Begin()
-	d.from.lower(d.lowestReleased)
-	d.lowestReleased = math.MaxInt64
+	d.scanStart.rewindTo(d.lowestReleasedID)
+	d.lowestReleasedID = math.MaxInt64
 	sure := 0
 	for i, w := range line {
 		if w.removed {
 			continue
 		}
 		share := min(w.req.Max, minMessagesPerWaiter)
-		if len(group) == maxClaimWaiters || sure+share > maxClaimMessages || len(group) >= d.allowance ||
+		if len(group) == maxClaimWaiters || sure+share > maxClaimMessages || len(group) >= d.rateLimitRemaining ||
 			len(group) > 0 && w.priority != group[0].priority {
 			rest = line[i:]
 			break
 		}
 		sure += share
-		w.claiming, w.want = true, min(w.req.Max, d.maxPerWaiter)
+		w.claiming, w.wantedMessages = true, min(w.req.Max, d.maxPerWaiter)
 		group = append(group, w)
 	}
-	limitRequests(group)
+	capRequestedMessages(group)
 	d.applyRateLimit(group)
 	return group, rest
 }
 
-// limitRequests limits a group of waiting polls to maxClaimMessages messages in total. Small requests are met in full, and larger
+// capRequestedMessages limits a group of waiting polls to maxClaimMessages messages in total. Small requests are met in full, and larger
 // ones split the remainder evenly. A poll on its own is not limited.
-func limitRequests(group []*waiter) {
+func capRequestedMessages(group []*waiter) {
 	if len(group) < 2 {
 		return
 	}
 	left := maxClaimMessages
-	greedy := slices.SortedFunc(slices.Values(group), func(a, b *waiter) int { return a.want - b.want })
+	greedy := slices.SortedFunc(slices.Values(group), func(a, b *waiter) int { return a.wantedMessages - b.wantedMessages })
 	for i, w := range greedy {
-		w.want = min(w.want, left/(len(greedy)-i))
-		left -= w.want
+		w.wantedMessages = min(w.wantedMessages, left/(len(greedy)-i))
+		left -= w.wantedMessages
 	}
 }
 
-// serve leases messages for the waiting polls that have no key filter, until none are left.
+// serveUnfilteredWaiters leases messages for the waiting polls that have no key filter, until none are left.
 //
 // A scan that resumes from the previous position may miss messages. That is fine for polls that can wait for the next
 // full scan. If a poll needs its response now, serve runs a full scan at once.
-func (d *dispatcher) serve(line []*waiter) error {
+func (d *dispatcher) serveUnfilteredWaiters(line []*waiter) error {
 	_, full := d.fullScanPacer.Due(time.Now())
 	for len(line) > 0 {
 		if !d.sharesTransaction(full) {
@@ -266,15 +266,15 @@ func (d *dispatcher) serve(line []*waiter) error {
 			return nil
 		}
 		start := time.Now()
-		err := d.scan(group, full)
-		if errors.Is(err, errEvicted) {
+		err := d.claimUnfiltered(group, full)
+		if errors.Is(err, errEvictedFromSharedTx) {
 			line = slices.Concat(group, rest)
 			continue
 		}
 		if err != nil {
 			d.finishAttempt(group, err)
 			d.finishAttempt(rest, err)
-			if !temporary(err) {
+			if !isTemporary(err) {
 				err = nil
 			}
 			return err
@@ -321,7 +321,7 @@ func (d *dispatcher) recordClaim(served []*waiter, unserved int, took time.Durat
 func servedWaiters(group []*waiter) (served, unserved []*waiter, enough bool) {
 	enough = true
 	for _, w := range group {
-		enough = enough && len(w.deliveries) == w.want
+		enough = enough && len(w.deliveries) == w.wantedMessages
 		if len(w.deliveries) > 0 {
 			served = append(served, w)
 		} else {
@@ -365,27 +365,27 @@ func (d *dispatcher) finishAttempt(waiters []*waiter, err error) {
 			d.respond(w, nil)
 		case dl.env.Closed() && err == nil:
 			d.respond(w, core.ShuttingDown())
-		case w.expired(now) || dl.env.Closed() || (err != nil && !temporary(err)):
+		case w.expired(now) || dl.env.Closed() || (err != nil && !isTemporary(err)):
 			d.respond(w, err)
 		case w.ack != nil:
 			d.respond(w, err)
-		case w.windowClosed:
+		case w.prefetchWindowClosed:
 			d.respond(w, nil)
 		default:
 			w.recordError(err)
 		}
 	}
-	d.delivered(delivered)
+	d.recordDelivered(delivered)
 }
 
 // releaseExcess releases the leased messages that did not fit into a poll's response. It limits the next delivery query to as
 // many messages as did fit, and raises that limit gradually afterwards.
 func (d *dispatcher) releaseExcess(w *waiter) {
 	switch {
-	case len(w.excess) > 0:
+	case len(w.receiptsToRelease) > 0:
 		d.maxPerWaiter = max(1, len(w.deliveries))
-		d.releaseUndelivered(w, w.excess)
-		w.excess = nil
+		d.releaseUndelivered(w, w.receiptsToRelease)
+		w.receiptsToRelease = nil
 	case len(w.deliveries) > 0:
 		d.maxPerWaiter = min(d.maxPerWaiter+d.maxPerWaiter/8+1, unlimited)
 	}
@@ -399,7 +399,7 @@ func (d *dispatcher) releaseUndelivered(w *waiter, receipts []eventstore.Receipt
 	}
 	d.emptySince = time.Time{}
 	d.deliverer.env.Hold()
-	d.releases.Go(func() {
+	d.pendingReleases.Go(func() {
 		defer d.deliverer.env.Leave()
 		d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, receipts)
 	})

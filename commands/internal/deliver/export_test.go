@@ -16,10 +16,10 @@ func (f *Flow) Add(now time.Time, messages int) { f.f.add(now, messages) }
 func (f *Flow) Grain(now time.Time, waiters int) int { return f.f.quantum(now, waiters) }
 
 // Outstanding exposes a consumer's set of unsettled deliveries to unit tests.
-type Outstanding struct{ o outstanding }
+type Outstanding struct{ o outstandingDeliveries }
 
-// NewOutstanding exports newOutstanding.
-func NewOutstanding() *Outstanding { return &Outstanding{newOutstanding()} }
+// NewOutstanding exports newOutstandingDeliveries.
+func NewOutstanding() *Outstanding { return &Outstanding{newOutstandingDeliveries()} }
 
 // Add exports add.
 func (o *Outstanding) Add(receipts []eventstore.Receipt, ends time.Time) {

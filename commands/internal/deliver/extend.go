@@ -32,9 +32,9 @@ func (dl *Deliverer) Extend(ctx context.Context, req ExtendRequest) (result Sett
 	if err != nil {
 		return SettleResult{}, time.Time{}, err
 	}
-	result, err = dl.oneQueue(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
-		e, err := dl.extendSettlement(ctx, s, lease, nil)
-		until = e.until
+	result, err = dl.settleUnbatched(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
+		e, err := dl.extendLeases(ctx, s, lease, nil)
+		until = e.earliestLeaseEnd
 		return e.SettleResult, err
 	})
 	return result, until, err
@@ -50,21 +50,21 @@ func (dl *Deliverer) checkLease(lease time.Duration) (pgtype.Interval, error) {
 	return stmt.Interval(lease), f.Err()
 }
 
-// extension is the result of extending leases.
-type extension struct {
+// extendResult is the result of extending leases.
+type extendResult struct {
 	SettleResult
-	until  time.Time                         // the earliest new lease deadline, by the database's clock
-	leases map[leaseEnd][]eventstore.Receipt // the extended receipts, by their new lease deadline
+	earliestLeaseEnd   time.Time                         // the earliest new lease deadline, by the database's clock
+	receiptsByLeaseEnd map[leaseEnd][]eventstore.Receipt // the extended receipts, by their new lease deadline
 	// overdue are the failed receipts that are past the processing timeout.
 	overdue map[eventstore.Receipt]bool
 }
 
-// extendSettlement extends leases. running is nil, or gives for each receipt how long a handler has had the message
+// extendLeases extends leases. running is nil, or gives for each receipt how long a handler has had the message
 // (see leat_core.extend_to_timeout).
-func (dl *Deliverer) extendSettlement(ctx context.Context, s settlement, lease pgtype.Interval, running []pgtype.Interval) (e extension, err error) {
+func (dl *Deliverer) extendLeases(ctx context.Context, s settlement, lease pgtype.Interval, running []pgtype.Interval) (e extendResult, err error) {
 	deliveries, messages := receiptColumns(s.receipts)
 	var (
-		statuses   []status
+		statuses   []receiptStatus
 		asked, now time.Time
 		ends       []time.Time // nil: the queue has no processing timeout
 		position   eventstore.Position
@@ -79,21 +79,21 @@ func (dl *Deliverer) extendSettlement(ctx context.Context, s settlement, lease p
 	if e.SettleResult, err = dl.settleResult(ctx, s, statuses, position); err != nil {
 		return e, err
 	}
-	e.until, e.leases, e.overdue = asked, map[leaseEnd][]eventstore.Receipt{}, map[eventstore.Receipt]bool{}
+	e.earliestLeaseEnd, e.receiptsByLeaseEnd, e.overdue = asked, map[leaseEnd][]eventstore.Receipt{}, map[eventstore.Receipt]bool{}
 	for i, r := range s.receipts {
 		until := asked
 		if ends != nil {
 			until = ends[i]
 		}
-		if statuses[i] != settled {
+		if statuses[i] != statusSettled {
 			e.overdue[r] = ends != nil && !until.After(now)
 			continue
 		}
-		if until.Before(e.until) {
-			e.until = until
+		if until.Before(e.earliestLeaseEnd) {
+			e.earliestLeaseEnd = until
 		}
-		end := leaseEnd{at: local.Add(until.Sub(now)), timeout: until.Before(asked)}
-		e.leases[end] = append(e.leases[end], r)
+		end := leaseEnd{at: local.Add(until.Sub(now)), isProcessingTimeout: until.Before(asked)}
+		e.receiptsByLeaseEnd[end] = append(e.receiptsByLeaseEnd[end], r)
 	}
 	return e, nil
 }

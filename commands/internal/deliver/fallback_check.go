@@ -20,7 +20,7 @@ const fallbackBudgetPerQueue = 200 * time.Microsecond
 // The check costs a few index lookups per queue, whatever the table statistics say. Without the LIMIT clauses, the
 // planner might read all messages of all queues.
 const (
-	findReadyPlanSQL = `-- commands.findReadyPlan
+	forceIndexScanSQL = `-- commands.findReadyPlan
 select set_config('enable_seqscan', 'off', true),
        set_config('enable_bitmapscan', 'off', true),
        set_config('jit', 'off', true)`
@@ -78,7 +78,7 @@ func (dl *Deliverer) fallbackCheck() {
 		every := dl.env.Notifier.LookEvery()
 		select {
 		case <-time.After(every):
-		case <-dl.checkNow:
+		case <-dl.fallbackCheckNow:
 			full = time.Time{}
 			scan.Reset()
 		case <-dl.env.Stopping:
@@ -96,7 +96,7 @@ func (dl *Deliverer) fallbackCheck() {
 		var changed []eventstore.ChannelID
 		known := every < fallbackInterval && len(queues) > fullCheckMaxQueues
 		if known {
-			changed, known = dl.changedQueues(&seen, eventsPerQueue*len(queues))
+			changed, known = dl.changedQueues(&seen, maxEventsScannedPerQueue*len(queues))
 		}
 		if known && time.Since(full) < fallbackInterval {
 			queues = changed
@@ -120,8 +120,8 @@ func (dl *Deliverer) isScanDue(scan *quiet.Scan, queues int) bool {
 
 // Thresholds that decide when reading the new events is cheaper than checking every queue.
 const (
-	fullCheckMaxQueues = 8
-	eventsPerQueue     = 10
+	fullCheckMaxQueues       = 8
+	maxEventsScannedPerQueue = 10
 )
 
 const changedQueuesSQL = `-- commands.changedQueues
@@ -135,7 +135,7 @@ func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues 
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	var settled eventstore.Position
-	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(findReadyPlanSQL), stmt.OneRow(settledSQL, nil, &settled),
+	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(forceIndexScanSQL), stmt.OneRow(settledPositionSQL, nil, &settled),
 		stmt.OneRow(changedQueuesSQL, []any{int64(*seen), int64(most)}, &queues, &known))
 	if err != nil {
 		return nil, false
@@ -177,7 +177,7 @@ func (dl *Deliverer) findReady(queues []eventstore.ChannelID) (found []eventstor
 	for i, id := range queues {
 		ids[i] = int32(id)
 	}
-	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(findReadyPlanSQL), stmt.OneRow(findReadySQL, []any{ids}, &found))
+	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(forceIndexScanSQL), stmt.OneRow(findReadySQL, []any{ids}, &found))
 	if err != nil || time.Since(start) > fallbackBudget+time.Duration(len(queues))*fallbackBudgetPerQueue {
 		return queues
 	}

@@ -47,10 +47,10 @@ func (dl *Deliverer) Nack(ctx context.Context, req NackRequest) (SettleResult, e
 		return SettleResult{}, err
 	}
 	defer leave()
-	if err := req.complete(); err != nil {
+	if err := req.setDefaultsAndCheck(); err != nil {
 		return SettleResult{}, err
 	}
-	return dl.oneQueue(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
+	return dl.settleUnbatched(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
 		return dl.nackSettlement(ctx, s, req)
 	})
 }
@@ -81,8 +81,8 @@ func (dl *Deliverer) nackSettlement(ctx context.Context, s settlement, req NackR
 	return result, err
 }
 
-// complete sets defaults and checks the other fields.
-func (r *NackRequest) complete() error {
+// setDefaultsAndCheck sets defaults and checks the other fields.
+func (r *NackRequest) setDefaultsAndCheck() error {
 	if r.Action == "" {
 		r.Action = RetryAction
 	}

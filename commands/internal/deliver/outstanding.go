@@ -7,9 +7,9 @@ import (
 	"leat/eventstore"
 )
 
-// outstanding are the deliveries that a consumer has to settle. A delivery is not
+// outstandingDeliveries are the deliveries that a consumer has to settle. A delivery is not
 // outstanding any more when its lease has ended, or when its message is delivered again.
-type outstanding struct {
+type outstandingDeliveries struct {
 	groups    leaseHeap
 	byMessage map[eventstore.MessageID]heldDelivery
 }
@@ -23,8 +23,8 @@ type heldDelivery struct {
 
 // leaseEnd says when a lease ends.
 type leaseEnd struct {
-	at      time.Time // by this broker's clock
-	timeout bool      // the lease ends at the processing timeout
+	at                  time.Time // by this broker's clock
+	isProcessingTimeout bool      // the lease ends at the processing timeout
 }
 
 // leaseGroup is a group of deliveries whose leases end together.
@@ -35,12 +35,12 @@ type leaseGroup struct {
 	heapIndex int // index in the heap
 }
 
-func newOutstanding() outstanding {
-	return outstanding{byMessage: map[eventstore.MessageID]heldDelivery{}}
+func newOutstandingDeliveries() outstandingDeliveries {
+	return outstandingDeliveries{byMessage: map[eventstore.MessageID]heldDelivery{}}
 }
 
 // find returns the delivery record for a receipt. Its group is nil unless the receipt is outstanding.
-func (o *outstanding) find(r eventstore.Receipt) heldDelivery {
+func (o *outstandingDeliveries) find(r eventstore.Receipt) heldDelivery {
 	if h := o.byMessage[r.Message]; h.delivery == r.Delivery {
 		return h
 	}
@@ -49,10 +49,10 @@ func (o *outstanding) find(r eventstore.Receipt) heldDelivery {
 
 // add records receipts with their lease deadline, replacing any earlier deadline. attempt returns the attempt number of
 // the i-th receipt.
-func (o *outstanding) add(receipts []eventstore.Receipt, end leaseEnd, attempt func(int) int) {
+func (o *outstandingDeliveries) add(receipts []eventstore.Receipt, end leaseEnd, attempt func(int) int) {
 	group := &leaseGroup{end: end, receipts: receipts, remaining: len(receipts)}
 	for i, r := range receipts {
-		o.leave(o.byMessage[r.Message].group)
+		o.decrementGroup(o.byMessage[r.Message].group)
 		o.byMessage[r.Message] = heldDelivery{r.Delivery, attempt(i), group}
 	}
 	if group.remaining > 0 {
@@ -61,19 +61,19 @@ func (o *outstanding) add(receipts []eventstore.Receipt, end leaseEnd, attempt f
 }
 
 // remove removes receipts, and returns how many of them were outstanding.
-func (o *outstanding) remove(receipts []eventstore.Receipt) (n int) {
+func (o *outstandingDeliveries) remove(receipts []eventstore.Receipt) (n int) {
 	for _, r := range receipts {
 		if group := o.find(r).group; group != nil {
 			n++
 			delete(o.byMessage, r.Message)
-			o.leave(group)
+			o.decrementGroup(group)
 		}
 	}
 	return n
 }
 
-// leave decrements the group's count of outstanding receipts. group may be nil.
-func (o *outstanding) leave(group *leaseGroup) {
+// decrementGroup decrements the group's count of outstanding receipts. group may be nil.
+func (o *outstandingDeliveries) decrementGroup(group *leaseGroup) {
 	if group == nil {
 		return
 	}
@@ -84,7 +84,7 @@ func (o *outstanding) leave(group *leaseGroup) {
 
 // expire removes deliveries whose lease has expired. It returns the next lease deadline, or the zero time, and the
 // deliveries that reached the processing timeout.
-func (o *outstanding) expire(now time.Time) (next time.Time, timedOut []eventstore.Receipt) {
+func (o *outstandingDeliveries) expire(now time.Time) (next time.Time, timedOut []eventstore.Receipt) {
 	for len(o.groups) > 0 {
 		group := o.groups[0]
 		if now.Before(group.end.at) {
@@ -96,7 +96,7 @@ func (o *outstanding) expire(now time.Time) (next time.Time, timedOut []eventsto
 				continue
 			}
 			delete(o.byMessage, r.Message)
-			if group.end.timeout {
+			if group.end.isProcessingTimeout {
 				timedOut = append(timedOut, r)
 			}
 		}
@@ -104,8 +104,8 @@ func (o *outstanding) expire(now time.Time) (next time.Time, timedOut []eventsto
 	return time.Time{}, timedOut
 }
 
-// firstEnd returns when the next lease ends, or the zero time.
-func (o *outstanding) firstEnd() time.Time {
+// earliestLeaseEnd returns when the next lease ends, or the zero time.
+func (o *outstandingDeliveries) earliestLeaseEnd() time.Time {
 	if len(o.groups) == 0 {
 		return time.Time{}
 	}
@@ -113,7 +113,7 @@ func (o *outstanding) firstEnd() time.Time {
 }
 
 // endingBefore returns the deliveries whose lease ends before a time.
-func (o *outstanding) endingBefore(end time.Time) (receipts []eventstore.Receipt) {
+func (o *outstandingDeliveries) endingBefore(end time.Time) (receipts []eventstore.Receipt) {
 	for _, group := range o.groups {
 		if !group.end.at.Before(end) {
 			continue
@@ -128,10 +128,10 @@ func (o *outstanding) endingBefore(end time.Time) (receipts []eventstore.Receipt
 }
 
 // len returns the number of outstanding deliveries.
-func (o *outstanding) len() int { return len(o.byMessage) }
+func (o *outstandingDeliveries) len() int { return len(o.byMessage) }
 
 // all returns the outstanding receipts.
-func (o *outstanding) all() []eventstore.Receipt {
+func (o *outstandingDeliveries) all() []eventstore.Receipt {
 	receipts := make([]eventstore.Receipt, 0, len(o.byMessage))
 	for id, h := range o.byMessage {
 		receipts = append(receipts, eventstore.Receipt{Delivery: h.delivery, Message: id})
@@ -140,7 +140,7 @@ func (o *outstanding) all() []eventstore.Receipt {
 }
 
 // oldest returns the earliest outstanding delivery, or 0.
-func (o *outstanding) oldest() (delivery eventstore.Position) {
+func (o *outstandingDeliveries) oldest() (delivery eventstore.Position) {
 	for _, h := range o.byMessage {
 		if delivery == 0 || h.delivery < delivery {
 			delivery = h.delivery

@@ -60,8 +60,8 @@ func (dl *Deliverer) Poll(ctx context.Context, req PollRequest) ([]Delivery, err
 // poll serves a validated request.
 func (dl *Deliverer) poll(ctx context.Context, req PollRequest) ([]Delivery, error) {
 	if req.Wait > 0 && eventstore.IsName(req.Queue) { // mark the queue as in use, even with no idle timeout: it may get one during the wait
-		dl.tracker.Add(req.Queue, 1)
-		defer dl.tracker.Add(req.Queue, -1)
+		dl.usageTracker.Add(req.Queue, 1)
+		defer dl.usageTracker.Add(req.Queue, -1)
 	}
 	began := time.Now()
 	deadline := began.Add(req.Wait)
@@ -78,12 +78,12 @@ func (dl *Deliverer) pollOnce(ctx context.Context, req PollRequest, deadline tim
 	for {
 		ch, err := dl.env.Channels.FindQueue(ctx, dl.env.Pool, req.Queue)
 		if err == nil {
-			err = dl.tracker.Touch(ctx, ch, req.Wait)
+			err = dl.usageTracker.Touch(ctx, ch, req.Wait)
 		}
 		if err == nil {
-			return dl.await(ctx, ch, newWaiter(req, deadline))
+			return dl.awaitDeliveries(ctx, ch, newWaiter(req, deadline))
 		}
-		if !temporary(err) || !time.Now().Add(retryInterval).Before(deadline) {
+		if !isTemporary(err) || !time.Now().Add(retryInterval).Before(deadline) {
 			return nil, err
 		}
 		if err := dl.env.Pause(ctx, retryInterval); err != nil {
@@ -92,8 +92,8 @@ func (dl *Deliverer) pollOnce(ctx context.Context, req PollRequest, deadline tim
 	}
 }
 
-// temporary reports whether an error is transient, so that a poll can keep waiting.
-func temporary(err error) bool {
+// isTemporary reports whether an error is transient, so that a poll can keep waiting.
+func isTemporary(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	return ok && e.Code.Temporary()
 }

@@ -21,7 +21,7 @@ func (dl *Deliverer) Release(ctx context.Context, req SettleRequest, delay time.
 		return SettleResult{}, err
 	}
 	defer leave()
-	return dl.oneQueue(ctx, req, func(s settlement) (SettleResult, error) {
+	return dl.settleUnbatched(ctx, req, func(s settlement) (SettleResult, error) {
 		return dl.releaseSettlement(ctx, s, delay)
 	})
 }
@@ -58,7 +58,7 @@ func (dl *Deliverer) rewindScan(queue eventstore.ChannelID, receipts []eventstor
 		return
 	}
 	for _, r := range receipts {
-		d.lowestReleased = min(d.lowestReleased, int64(r.Message))
+		d.lowestReleasedID = min(d.lowestReleasedID, int64(r.Message))
 	}
 }
 
@@ -90,7 +90,7 @@ func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts
 		wait := time.NewTimer(releaseRetryInterval)
 		select {
 		case <-wait.C:
-			if temporary(err) {
+			if isTemporary(err) {
 				continue
 			}
 		case <-ctx.Done():
@@ -108,7 +108,7 @@ func (dl *Deliverer) releaseMany(
 ) error {
 	deliveries, messages := receiptColumns(receipts)
 	var (
-		statuses []status
+		statuses []receiptStatus
 		position eventstore.Position
 	)
 	return stmt.QueryRow(ctx, dl.env.DB, releaseSQL, []any{queue, deliveries, messages, actor, stmt.Interval(0)}, &statuses, &position)

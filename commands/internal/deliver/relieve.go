@@ -32,12 +32,12 @@ type RelieveResult struct {
 }
 
 // Only the broker that holds a connection knows its messages, and can avoid redelivering them to it. So Relieve writes
-// a request for each such broker to leat.consumer_orders, where watchUses picks it up.
+// a request for each such broker to leat.consumer_orders, where reconcileConsumers picks it up.
 const (
-	orderTimeout    = 10 * time.Second
-	respondInterval = 50 * time.Millisecond
+	releaseRequestTimeout = 10 * time.Second
+	responsePollInterval  = 50 * time.Millisecond
 
-	orderSQL = `-- commands.order
+	sendReleaseRequestSQL = `-- commands.order
 insert into leat.consumer_orders (request, broker, channel_id, consumer, address, disconnect, actor, expires_at)
 select $1, u.broker, u.channel_id, $3, $4, $5, $6, clock_timestamp() + $7::interval
 from leat.queue_uses u
@@ -47,16 +47,16 @@ where u.channel_id = $2 and u.consumers > 0
       select from jsonb_to_recordset(u.connected) k (consumer text, client text)
       where left(k.consumer, 200) = left($3, 200) and $4 in ('', k.client)))`
 
-	responsesSQL = `-- commands.responses
+	releaseResponsesSQL = `-- commands.responses
 select count(*) filter (where o.connections is null), coalesce(sum(o.connections), 0), coalesce(sum(o.released), 0)
 from leat.consumer_orders o
 where o.request = $1`
 
-	forgetOrdersSQL = `-- commands.forgetOrders
+	deleteReleaseRequestsSQL = `-- commands.forgetOrders
 delete from leat.consumer_orders o
 where o.request = $1 or o.expires_at < clock_timestamp() - interval '1 minute'`
 
-	heldBySQL = `-- commands.heldBy
+	consumerLeasesSQL = `-- commands.heldBy
 select h.delivery, h.message_id
 from leat_core.held_by($1, $2) h`
 )
@@ -80,7 +80,7 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	if err != nil {
 		return result, err
 	}
-	result, silent, err := dl.sendOrder(ctx, ch, req)
+	result, silent, err := dl.sendReleaseRequest(ctx, ch, req)
 	if err == nil && req.Address == "" {
 		var n int
 		n, err = dl.releaseHeld(ctx, ch, req)
@@ -99,25 +99,25 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	return result, nil
 }
 
-// sendOrder sends the request to the consumer's brokers, and waits for their responses. silent counts the brokers that did
+// sendReleaseRequest sends the request to the consumer's brokers, and waits for their responses. silent counts the brokers that did
 // not respond.
-func (dl *Deliverer) sendOrder(ctx context.Context, ch core.Channel, req RelieveRequest) (result RelieveResult, silent int, err error) {
+func (dl *Deliverer) sendReleaseRequest(ctx context.Context, ch core.Channel, req RelieveRequest) (result RelieveResult, silent int, err error) {
 	id, pool := rand.Text(), dl.env.Pool
-	err = stmt.Run(ctx, pool, stmt.NoRow(orderSQL, id, ch.ID, req.Consumer, req.Address, req.Disconnect, req.Actor,
-		stmt.Interval(orderTimeout), dl.env.Notifier.Broker()))
+	err = stmt.Run(ctx, pool, stmt.NoRow(sendReleaseRequestSQL, id, ch.ID, req.Consumer, req.Address, req.Disconnect, req.Actor,
+		stmt.Interval(releaseRequestTimeout), dl.env.Notifier.Broker()))
 	if err != nil {
 		return result, 0, err
 	}
-	defer func() { _ = stmt.Run(ctx, pool, stmt.NoRow(forgetOrdersSQL, id)) }() // if this fails, a later request deletes the rows
-	if err := dl.processOrders(ctx); err != nil {
+	defer func() { _ = stmt.Run(ctx, pool, stmt.NoRow(deleteReleaseRequestsSQL, id)) }() // if this fails, a later request deletes the rows
+	if err := dl.processReleaseRequests(ctx); err != nil {
 		return result, 0, err
 	}
-	for until := time.Now().Add(orderTimeout); ; {
-		err = stmt.QueryRow(ctx, pool, responsesSQL, []any{id}, &silent, &result.Connections, &result.Released)
+	for until := time.Now().Add(releaseRequestTimeout); ; {
+		err = stmt.QueryRow(ctx, pool, releaseResponsesSQL, []any{id}, &silent, &result.Connections, &result.Released)
 		if err != nil || silent == 0 || time.Now().After(until) {
 			return result, silent, err
 		}
-		if !supervise.Sleep(ctx, respondInterval) {
+		if !supervise.Sleep(ctx, responsePollInterval) {
 			return result, silent, ctx.Err()
 		}
 	}
@@ -127,7 +127,7 @@ func (dl *Deliverer) sendOrder(ctx context.Context, ch core.Channel, req Relieve
 // connection.
 func (dl *Deliverer) releaseHeld(ctx context.Context, ch core.Channel, req RelieveRequest) (released int, err error) {
 	var receipts []eventstore.Receipt
-	err = stmt.Run(ctx, dl.env.Pool, stmt.Statement{SQL: heldBySQL, Args: []any{ch.ID, req.Consumer}, Read: func(rows pgx.Rows) (err error) {
+	err = stmt.Run(ctx, dl.env.Pool, stmt.Statement{SQL: consumerLeasesSQL, Args: []any{ch.ID, req.Consumer}, Read: func(rows pgx.Rows) (err error) {
 		receipts, err = pgx.CollectRows(rows, pgx.RowToStructByPos[eventstore.Receipt])
 		return err
 	}})
@@ -150,19 +150,19 @@ func (dl *Deliverer) releaseAll(ctx context.Context, ch core.Channel, actor stri
 }
 
 const (
-	ordersSQL = `-- commands.orders
+	pendingReleaseRequestsSQL = `-- commands.orders
 select o.request, o.channel_id, o.consumer, o.address, o.disconnect, o.actor
 from leat.consumer_orders o
 where o.broker = $1 and o.connections is null and o.expires_at > clock_timestamp()`
 
-	respondToOrderSQL = `-- commands.respondToOrder
+	answerReleaseRequestSQL = `-- commands.respondToOrder
 update leat.consumer_orders o
 set connections = $3, released = $4
 where o.broker = $1 and o.request = $2`
 )
 
-// releaseOrder is a request to release a consumer's messages: a row of leat.consumer_orders.
-type releaseOrder struct {
+// consumerReleaseRequest is a request to release a consumer's messages: a row of leat.consumer_orders.
+type consumerReleaseRequest struct {
 	Request           string
 	Queue             eventstore.ChannelID
 	Consumer, Address string
@@ -172,21 +172,21 @@ type releaseOrder struct {
 
 // appliesTo reports whether this request to release a consumer's messages applies to c. It compares only the first 200
 // characters of the names, because the consumer list truncates them to that length.
-func (o *releaseOrder) appliesTo(c *Consumer) bool {
+func (o *consumerReleaseRequest) appliesTo(c *Consumer) bool {
 	return c.channel.ID == o.Queue && (o.Address == "" || o.Address == c.request.Client) &&
 		fmt.Sprintf("%.200s", c.request.Consumer) == fmt.Sprintf("%.200s", o.Consumer)
 }
 
-// processOrders executes this broker's requests in leat.consumer_orders.
-func (dl *Deliverer) processOrders(ctx context.Context) error {
-	dl.ordersMu.Lock()
-	defer dl.ordersMu.Unlock()
+// processReleaseRequests executes this broker's requests in leat.consumer_orders.
+func (dl *Deliverer) processReleaseRequests(ctx context.Context) error {
+	dl.releaseRequestsMu.Lock()
+	defer dl.releaseRequestsMu.Unlock()
 	var (
 		broker = dl.env.Notifier.Broker()
-		orders []releaseOrder
+		orders []consumerReleaseRequest
 	)
-	err := stmt.Run(ctx, dl.env.Pool, stmt.Statement{SQL: ordersSQL, Args: []any{broker}, Read: func(rows pgx.Rows) (err error) {
-		orders, err = pgx.CollectRows(rows, pgx.RowToStructByPos[releaseOrder])
+	err := stmt.Run(ctx, dl.env.Pool, stmt.Statement{SQL: pendingReleaseRequestsSQL, Args: []any{broker}, Read: func(rows pgx.Rows) (err error) {
+		orders, err = pgx.CollectRows(rows, pgx.RowToStructByPos[consumerReleaseRequest])
 		return err
 	}})
 	if err != nil {
@@ -196,7 +196,7 @@ func (dl *Deliverer) processOrders(ctx context.Context) error {
 		consumers := dl.registry.matching(o.appliesTo)
 		released, err := dl.releaseConsumers(ctx, consumers, &o)
 		if err == nil {
-			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(respondToOrderSQL, broker, o.Request, len(consumers), released))
+			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(answerReleaseRequestSQL, broker, o.Request, len(consumers), released))
 		}
 		if err != nil {
 			return err
@@ -207,7 +207,7 @@ func (dl *Deliverer) processOrders(ctx context.Context) error {
 
 // releaseConsumers releases the consumers' messages. It first stops deliveries to all of them, so that none receives another's
 // messages.
-func (dl *Deliverer) releaseConsumers(ctx context.Context, consumers []*Consumer, o *releaseOrder) (released int, err error) {
+func (dl *Deliverer) releaseConsumers(ctx context.Context, consumers []*Consumer, o *consumerReleaseRequest) (released int, err error) {
 	for _, c := range consumers {
 		c.beginCoolDown(true)
 		defer c.beginCoolDown(false)
@@ -237,7 +237,7 @@ func (c *Consumer) beginCoolDown(relieving bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.coolDownUntil, c.operatorReleasing = time.Now().Add(revokeCoolDown), relieving
-	c.wakeNext()
+	c.signalWindowChanged()
 }
 
 // matching returns consumers of this broker.

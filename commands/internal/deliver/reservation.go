@@ -19,10 +19,10 @@ const (
 // delivery attempt by the queue's dispatcher, which waits meanwhile. A nil Reservation means that no consumer was
 // reserved.
 type Reservation struct {
-	dispatcher *dispatcher
-	waiter     *waiter
-	commit     *commitWatch
-	leave      func()
+	dispatcher  *dispatcher
+	waiter      *waiter
+	commitWatch *commitWatch
+	endCommand  func()
 }
 
 // Reserve reserves the waiting consumer that would get all of a queue's next messages, so that a publish can deliver to
@@ -33,7 +33,7 @@ type Reservation struct {
 func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking bool) *Reservation {
 	dl.mu.Lock()
 	d := dl.dispatchers[queue]
-	if d == nil || messages > maxDirectMessages || len(d.waiters) == 0 || time.Now().Before(d.reserveAt) {
+	if d == nil || messages > maxDirectMessages || len(d.waiters) == 0 || time.Now().Before(d.noDirectDeliveryUntil) {
 		dl.mu.Unlock()
 		return nil
 	}
@@ -53,8 +53,8 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 		return nil
 	}
 	if leave, err := dl.env.Enter(); err == nil {
-		if w := d.reserve(messages); w != nil {
-			return &Reservation{dispatcher: d, waiter: w, commit: dl.watchCommit(queue), leave: leave}
+		if w := d.reserveWaiter(messages); w != nil {
+			return &Reservation{dispatcher: d, waiter: w, commitWatch: dl.watchCommit(queue), endCommand: leave}
 		}
 		leave()
 	}
@@ -62,9 +62,9 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 	return nil
 }
 
-// endTurn releases the mutex held during a delivery attempt, and wakes any Reserve call that is waiting for the attempt
+// unlockDelivery releases the mutex held during a delivery attempt, and wakes any Reserve call that is waiting for the attempt
 // to end.
-func (d *dispatcher) endTurn() {
+func (d *dispatcher) unlockDelivery() {
 	d.deliverMu.Unlock()
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -74,20 +74,20 @@ func (d *dispatcher) endTurn() {
 	}
 }
 
-// reserve picks the first waiting poll to receive a publish's messages directly. It does so only if the queue is empty,
+// reserveWaiter picks the first waiting poll to receive a publish's messages directly. It does so only if the queue is empty,
 // and if that poll can take all the messages without exceeding its fair share.
-func (d *dispatcher) reserve(messages int) *waiter {
+func (d *dispatcher) reserveWaiter(messages int) *waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if d.emptySince.IsZero() || d.commitUncertain || d.perSecond > 0 || len(d.waiters) == 0 || d.from.reachedID() == 0 {
+	if d.emptySince.IsZero() || d.commitUncertain || d.rateLimitPerSecond > 0 || len(d.waiters) == 0 || d.scanStart.reachedID() == 0 {
 		return nil
 	}
 	w := d.waiters[0]
-	if w.filters() || w.ack != nil || w.err != nil || messages > w.req.Max || len(d.waiters) > 1 && messages > d.deliveryRate.quantum(time.Now(), len(d.waiters)) {
+	if w.hasKeyFilter() || w.ack != nil || w.err != nil || messages > w.req.Max || len(d.waiters) > 1 && messages > d.deliveryRate.quantum(time.Now(), len(d.waiters)) {
 		return nil
 	}
 	w.claiming = true
-	d.reserveAt = time.Now().Add(forever)
+	d.noDirectDeliveryUntil = time.Now().Add(forever)
 	return w
 }
 
@@ -108,7 +108,7 @@ func (r *Reservation) AppendArgs(args []any) []any {
 	if req.Lease > 0 {
 		lease = stmt.Interval(req.Lease)
 	}
-	return append(args, r.dispatcher.from.reachedID()-1, consumer, lease)
+	return append(args, r.dispatcher.scanStart.reachedID()-1, consumer, lease)
 }
 
 // Deliver ends the reservation. err is the result of the publish's commit. If there are no deliveries, the consumer
@@ -116,9 +116,9 @@ func (r *Reservation) AppendArgs(args []any) []any {
 func (r *Reservation) Deliver(deliveries []Delivery, err error) {
 	if len(deliveries) > 0 {
 		r.waiter.deliveries = deliveries
-		r.waiter.leaseEnd = r.commit.began.Add(deliveries[0].LeaseUntil.Sub(deliveries[0].PublishedAt))
+		r.waiter.leaseEnd = r.commitWatch.began.Add(deliveries[0].LeaseUntil.Sub(deliveries[0].PublishedAt))
 	}
-	if r.commit.slow() {
+	if r.commitWatch.slow() {
 		go r.end(err) // restarting the lease after a slow commit must not block the publisher
 	} else {
 		r.end(err)
@@ -127,9 +127,9 @@ func (r *Reservation) Deliver(deliveries []Delivery, err error) {
 
 func (r *Reservation) end(err error) {
 	d, waiters := r.dispatcher, []*waiter{r.waiter}
-	defer r.leave()
+	defer r.endCommand()
 	defer d.deliverMu.Unlock()
-	d.commitUncertain = mayHaveCommitted(r.commit.finish(waiters, err))
+	d.commitUncertain = mayHaveCommitted(r.commitWatch.finish(waiters, err))
 	again := time.Now()
 	if n := len(r.waiter.deliveries); n == 0 {
 		again = again.Add(reserveBackoff)
@@ -139,5 +139,5 @@ func (r *Reservation) end(err error) {
 	d.finishAttempt(waiters, nil)
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	d.reserveAt = again
+	d.noDirectDeliveryUntil = again
 }

@@ -9,65 +9,65 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// maxSharedScan is the longest that a queue's last full scan may have taken for the next one to share a transaction
+// maxSharedScanDuration is the longest that a queue's last full scan may have taken for the next one to share a transaction
 // with other queues.
-const maxSharedScan = 50 * time.Millisecond
+const maxSharedScanDuration = 50 * time.Millisecond
 
-// errEvicted means that a claim and its acks were dropped from a shared transaction without effect, and must run
+// errEvictedFromSharedTx means that a claim and its acks were dropped from a shared transaction without effect, and must run
 // separately.
-var errEvicted = errors.New("the claim has left its round")
+var errEvictedFromSharedTx = errors.New("the claim has left its round")
 
 // sharesTransaction reports whether the queue's next scan runs in a shared transaction, where it can delay other queues.
 func (d *dispatcher) sharesTransaction(full bool) bool {
-	return !d.evicted && (!full || d.fullScanPacer.Took <= maxSharedScan)
+	return !d.evictedFromSharedTx && (!full || d.fullScanPacer.Took <= maxSharedScanDuration)
 }
 
-// scan runs one query that leases messages for waiting polls without a key filter.
-func (d *dispatcher) scan(group []*waiter, full bool) error {
-	d.releases.Wait()
-	job := &claimJob{channel: d.channel, waiters: group, expectedMessages: d.expectedMessages, quantum: d.deliveryRate.quantum(time.Now(), len(group))}
-	if d.claims%claimsPerSettledRead == 0 {
-		job.settled = &d.settledPosition
+// claimUnfiltered runs one query that leases messages for waiting polls without a key filter.
+func (d *dispatcher) claimUnfiltered(group []*waiter, full bool) error {
+	d.pendingReleases.Wait()
+	job := &claimJob{channel: d.channel, waiters: group, expectedMessages: d.expectedMessages, roundRobinQuantum: d.deliveryRate.quantum(time.Now(), len(group))}
+	if d.claimCount%claimsPerSettledRead == 0 {
+		job.settledPosition = &d.settledPosition
 	}
 	if !full {
-		job.from = &d.from
+		job.scanStart = &d.scanStart
 	}
-	claim := d.claimAlone
+	claim := d.claimInOwnTransaction
 	if d.sharesTransaction(full) {
-		claim = d.claimInRound
+		claim = d.claimInSharedTransaction
 	}
 	start, err := claim(job)
 	if err != nil {
-		d.evicted = d.evicted || errors.Is(err, errEvicted)
+		d.evictedFromSharedTx = d.evictedFromSharedTx || errors.Is(err, errEvictedFromSharedTx)
 		return err
 	}
 	if full {
 		d.fullScanPacer.Ran(start)
 	}
-	d.claims++
-	d.evicted, d.expectedMessages = false, 0
+	d.claimCount++
+	d.evictedFromSharedTx, d.expectedMessages = false, 0
 	for _, w := range group {
 		d.expectedMessages += len(w.deliveries)
 	}
 	d.deliveryRate.add(time.Now(), d.expectedMessages)
-	d.from.advance(group, d.channel.FIFO, d.settledPosition)
+	d.scanStart.advance(group, d.channel.FIFO, d.settledPosition)
 	return nil
 }
 
-// claimInRound leases messages with a fast query, in a transaction shared with acks and other queues. The returned
+// claimInSharedTransaction leases messages with a fast query, in a transaction shared with acks and other queues. The returned
 // start time is adjusted to exclude time spent waiting for other queues.
-func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
+func (d *dispatcher) claimInSharedTransaction(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer
-	c := &roundClaim{claimJob: job, acks: d.pendingAcks(job.waiters), keysBounded: d.keysBounded}
-	if d.claims == 0 {
+	c := &sharedTxClaim{claimJob: job, acks: d.pendingAcks(job.waiters), hasKeyConcurrency: d.hasKeyConcurrency}
+	if d.claimCount == 0 {
 		for _, w := range job.waiters {
-			c.expectedMessages += w.want
+			c.expectedMessages += w.wantedMessages
 		}
 	}
-	err = dl.rounds.Submit(context.Background(), c)
-	start = time.Now().Add(-c.took)
+	err = dl.sharedTxBatcher.Submit(context.Background(), c)
+	start = time.Now().Add(-c.fullScanDuration)
 	if c.evicted || batch.Separable(err) {
-		err = errEvicted
+		err = errEvictedFromSharedTx
 	}
 	for _, a := range c.acks {
 		a.committed = err == nil
@@ -77,17 +77,17 @@ func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	return start, job.completeDeliveries(ctx, dl, err)
 }
 
-// claimAlone leases messages in a separate transaction, for a query that may be slow. It waits until the broker can
+// claimInOwnTransaction leases messages in a separate transaction, for a query that may be slow. It waits until the broker can
 // spare a connection; start is when that wait ended.
-func (d *dispatcher) claimAlone(job *claimJob) (start time.Time, err error) {
+func (d *dispatcher) claimInOwnTransaction(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer
-	dl.claims <- struct{}{}
-	defer func() { <-dl.claims }()
+	dl.slowClaimSlots <- struct{}{}
+	defer func() { <-dl.slowClaimSlots }()
 	start = time.Now()
-	job.commit = dl.watchCommit(d.channel.ID)
+	job.commitWatch = dl.watchCommit(d.channel.ID)
 	claiming, stop := context.WithTimeout(dl.env.Work, claimTimeout)
 	defer stop()
-	err = stmt.Run(claiming, dl.env.Pool, job.claim(false)...)
+	err = stmt.Run(claiming, dl.env.Pool, job.statements(false)...)
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	return start, job.completeDeliveries(ctx, dl, err)

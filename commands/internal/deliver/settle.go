@@ -36,12 +36,12 @@ type FailedReceipt struct {
 	Message string
 }
 
-// status is the per-receipt status that an SQL function returns.
-type status int16
+// receiptStatus is the per-receipt status that an SQL function returns.
+type receiptStatus int16
 
 const (
-	settled status = iota
-	notInFlight
+	statusSettled receiptStatus = iota
+	statusNotInFlight
 )
 
 // settlement is a validated SettleRequest.
@@ -101,9 +101,9 @@ func receiptColumns(receipts []eventstore.Receipt) (deliveries, messages []int64
 	return deliveries, messages
 }
 
-// oneQueue validates a settlement request and runs it, for commands that are not batched with others. If the cached
+// settleUnbatched validates a settlement request and runs it, for commands that are not batched with others. If the cached
 // queue ID is stale, it looks the queue up again and retries once.
-func (dl *Deliverer) oneQueue(
+func (dl *Deliverer) settleUnbatched(
 	ctx context.Context, req SettleRequest, run func(settlement) (SettleResult, error),
 ) (SettleResult, error) {
 	s, err := dl.prepareSettle(ctx, req)
@@ -121,7 +121,7 @@ func (dl *Deliverer) oneQueue(
 	return result, err
 }
 
-const outcomesSQL = `-- commands.outcomes
+const receiptOutcomesSQL = `-- commands.outcomes
 select leat_core.receipt_outcome($1, u.delivery, u.message)
 from unnest($2::bigint[], $3::bigint[]) with ordinality u (delivery, message, n)
 order by u.n`
@@ -130,7 +130,7 @@ order by u.n`
 // settled earlier with one of the given outcomes counts as an idempotent repeat.
 func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sql string, args ...any) (SettleResult, error) {
 	var (
-		statuses []status
+		statuses []receiptStatus
 		position eventstore.Position
 	)
 	ctx, cancel := withBatchTimeout(ctx)
@@ -151,7 +151,7 @@ func withBatchTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 // settleResult builds the result of an ack, nack or release from the status of each receipt. A receipt that was settled
 // earlier with one of the given outcomes counts as an idempotent repeat.
 func (dl *Deliverer) settleResult(
-	ctx context.Context, s settlement, statuses []status, position eventstore.Position, same ...string,
+	ctx context.Context, s settlement, statuses []receiptStatus, position eventstore.Position, same ...string,
 ) (SettleResult, error) {
 	result := SettleResult{AlreadySettled: s.duplicates, Position: position}
 	if len(statuses) != len(s.receipts) {
@@ -159,7 +159,7 @@ func (dl *Deliverer) settleResult(
 	}
 	var lost []eventstore.Receipt
 	for i, status := range statuses {
-		if status == settled {
+		if status == statusSettled {
 			result.Settled++
 		} else {
 			lost = append(lost, s.receipts[i])
@@ -171,7 +171,7 @@ func (dl *Deliverer) settleResult(
 	deliveries, messages := receiptColumns(lost)
 	ctx, cancel := withBatchTimeout(ctx)
 	defer cancel()
-	rows, err := dl.env.DB.Query(ctx, outcomesSQL, s.channel.ID, deliveries, messages)
+	rows, err := dl.env.DB.Query(ctx, receiptOutcomesSQL, s.channel.ID, deliveries, messages)
 	if err != nil {
 		return result, stmt.MaybeExecuted(err)
 	}
@@ -198,8 +198,8 @@ const (
 	outcomeUnknown      = "unknown"
 )
 
-// failures are the errors of receipts that are not in flight any more, by outcome.
-var failures = map[string]FailedReceipt{
+// failureByOutcome are the errors of receipts that are not in flight any more, by outcome.
+var failureByOutcome = map[string]FailedReceipt{
 	outcomeInFlight:     {Code: eventstore.LeaseLost, Message: "The lease ended while the message was being settled."},
 	outcomeLeaseExpired: {Code: eventstore.LeaseLost, Message: "The lease has ended. The queue's retry policy decides when the message is delivered again."},
 	outcomeAcked:        {Code: eventstore.AlreadySettled, Message: "The message was already acknowledged."},
@@ -218,7 +218,7 @@ func (r *SettleResult) addOutcome(receipt eventstore.Receipt, outcome string, sa
 		r.AlreadySettled++
 		return
 	}
-	failed, ok := failures[outcome]
+	failed, ok := failureByOutcome[outcome]
 	if !ok {
 		failed = FailedReceipt{Code: eventstore.LeaseLost, Message: "The message has left its delivery: " + outcome + "."}
 	}

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	slowCommit       = 500 * time.Millisecond // a commit slower than this has its leases restarted
-	maxLeaseRestarts = 3                      // maximum renewals of a lease, if the renewals also commit slowly
+	slowCommitThreshold = 500 * time.Millisecond // a commit slower than this has its leases restarted
+	maxLeaseRestarts    = 3                      // maximum renewals of a lease, if the renewals also commit slowly
 )
 
 // commitWatch follows a transaction that delivers messages of a queue. Their leases run while it commits, which can take
@@ -32,7 +32,7 @@ type commitWatch struct {
 
 func (dl *Deliverer) watchCommit(queue eventstore.ChannelID) *commitWatch {
 	c := &commitWatch{deliverer: dl, queue: queue, began: time.Now(), finished: make(chan struct{})}
-	c.timer = time.AfterFunc(slowCommit, c.announce)
+	c.timer = time.AfterFunc(slowCommitThreshold, c.recordSlowCommit)
 	return c
 }
 
@@ -64,7 +64,7 @@ func (c *commitWatch) finish(waiters []*waiter, err error) error {
 }
 
 const (
-	announceSlowCommitSQL = `-- commands.announceSlowCommit
+	recordSlowCommitSQL = `-- commands.announceSlowCommit
 insert into leat.slow_commits (channel_id, broker, began, until)
 values ($1, $2, clock_timestamp() - $3::interval, clock_timestamp() + interval '5 s')
 on conflict (channel_id, broker) do update set began = excluded.began, until = excluded.until`
@@ -74,13 +74,13 @@ delete from leat.slow_commits s
 where (s.channel_id = $1 and s.broker = $2) or s.until < clock_timestamp()`
 )
 
-// announce records the slow commit in leat.slow_commits until finish, so that no broker's sweeper expires its leases.
+// recordSlowCommit records the slow commit in leat.slow_commits until finish, so that no broker's sweeper expires its leases.
 // If this broker dies, the record expires.
-func (c *commitWatch) announce() {
+func (c *commitWatch) recordSlowCommit() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
-		c.execBestEffort(announceSlowCommitSQL, stmt.Interval(time.Since(c.began)))
+		c.execBestEffort(recordSlowCommitSQL, stmt.Interval(time.Since(c.began)))
 		select {
 		case <-c.finished:
 			return
@@ -108,11 +108,11 @@ func (c *commitWatch) restartLeases(waiters []*waiter) error {
 	var allowance time.Duration
 	for n := 0; n < maxLeaseRestarts && len(waiters) > 0; n++ {
 		began := time.Now()
-		if err := c.restart(waiters, allowance); err != nil {
+		if err := c.restartLeasesOnce(waiters, allowance); err != nil {
 			return err
 		}
 		took := time.Since(began)
-		if took < allowance+slowCommit {
+		if took < allowance+slowCommitThreshold {
 			break
 		}
 		allowance = took
@@ -133,8 +133,8 @@ type renewedLease struct {
 	Left     float64 // remaining lease time in seconds
 }
 
-// restart resets the leases of these polls' deliveries in one transaction. Each poll must have a delivery.
-func (c *commitWatch) restart(waiters []*waiter, allowance time.Duration) error {
+// restartLeasesOnce resets the leases of these polls' deliveries in one transaction. Each poll must have a delivery.
+func (c *commitWatch) restartLeasesOnce(waiters []*waiter, allowance time.Duration) error {
 	var (
 		env        = c.deliverer.env
 		deliveries = make([]eventstore.Position, len(waiters))
@@ -191,8 +191,8 @@ func (d *dispatcher) probeCommit() error {
 		return nil
 	}
 	dl := d.deliverer
-	dl.claims <- struct{}{}
-	defer func() { <-dl.claims }()
+	dl.slowClaimSlots <- struct{}{}
+	defer func() { <-dl.slowClaimSlots }()
 	ctx, cancel := context.WithTimeout(dl.env.Work, claimTimeout)
 	defer cancel()
 	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(probeCommitSQL))

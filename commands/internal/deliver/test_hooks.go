@@ -34,22 +34,22 @@ func (dl *Probe) Polls() (all, atRest, waiting int) {
 }
 
 // HoldRounds blocks the transactions shared by acks and fast delivery queries until release is called.
-func (dl *Probe) HoldRounds() (waiting func() int, release func()) { return dl.rounds.Hold() }
+func (dl *Probe) HoldRounds() (waiting func() int, release func()) { return dl.sharedTxBatcher.Hold() }
 
 // KeepSlowClaims raises the timeout of delivery queries, so that they stay in their shared transaction even on a very
 // busy machine. Call it before the first poll.
-func (dl *Probe) KeepSlowClaims() { dl.roundTimeout = time.Hour }
+func (dl *Probe) KeepSlowClaims() { dl.sharedClaimTimeout = time.Hour }
 
 // HoldIdleAcks makes the acks of idle consumers wait for an hour, or until their next deliveries.
 // state reports whether a consumer is in Next, and whether one of its acks waits.
 func (dl *Probe) HoldIdleAcks(c *Consumer) (state func() (inNext, lingers bool)) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
-	dl.idleAcksAt = time.Now().Add(time.Hour)
+	dl.idleAckFlushAt = time.Now().Add(time.Hour)
 	return func() (bool, bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return c.waiting, c.flushNow != nil
+		return c.waiting, c.flushAcks != nil
 	}
 }
 
@@ -57,13 +57,13 @@ func (dl *Probe) HoldIdleAcks(c *Consumer) (state func() (inNext, lingers bool))
 // connection slots for slow queries.
 func (dl *Probe) HoldClaims() (release func()) {
 	_, releaseRounds := dl.HoldRounds()
-	for range cap(dl.claims) {
-		dl.claims <- struct{}{}
+	for range cap(dl.slowClaimSlots) {
+		dl.slowClaimSlots <- struct{}{}
 	}
 	return func() {
 		releaseRounds()
-		for range cap(dl.claims) {
-			<-dl.claims
+		for range cap(dl.slowClaimSlots) {
+			<-dl.slowClaimSlots
 		}
 	}
 }

@@ -14,22 +14,22 @@ import (
 // waiter is a pending poll. The Deliverer's mu guards its fields, except that while claiming is set, the dispatcher has
 // exclusive use of want, deliveries, excess and ends.
 type waiter struct {
-	req          PollRequest
-	ack          *ackJob // acks to commit with the first delivery attempt, after which this waiter completes
-	priority     int     // higher priorities are served first
-	deadline     time.Time
-	want         int // how many messages the current delivery query asks for; at most req.Max
-	deliveries   []Delivery
-	excess       []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
-	leaseEnd     time.Time            // end of the lease, by this broker's clock
-	err          error                // error of the last attempt
-	claiming     bool                 // a query is leasing messages for this waiter right now
-	windowClosed bool                 // the consumer's prefetch window closed while messages were being leased for it
-	tried        bool                 // at least one attempt was made
-	removed      bool                 // the waiter has been removed from the dispatcher
-	completed    bool                 // the waiter has its result
-	done         chan struct{}        // closed when the waiter has its result
-	newError     chan struct{}        // for consumers: signals that err is a new temporary error
+	req                  PollRequest
+	ack                  *ackJob // acks to commit with the first delivery attempt, after which this waiter completes
+	priority             int     // higher priorities are served first
+	deadline             time.Time
+	wantedMessages       int // how many messages the current delivery query asks for; at most req.Max
+	deliveries           []Delivery
+	receiptsToRelease    []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
+	leaseEnd             time.Time            // end of the lease, by this broker's clock
+	err                  error                // error of the last attempt
+	claiming             bool                 // a query is leasing messages for this waiter right now
+	prefetchWindowClosed bool                 // the consumer's prefetch window closed while messages were being leased for it
+	tried                bool                 // at least one attempt was made
+	removed              bool                 // the waiter has been removed from the dispatcher
+	completed            bool                 // the waiter has its result
+	done                 chan struct{}        // closed when the waiter has its result
+	errChanged           chan struct{}        // for consumers: signals that err is a new temporary error
 }
 
 func newWaiter(req PollRequest, deadline time.Time) *waiter {
@@ -40,23 +40,23 @@ func newWaiter(req PollRequest, deadline time.Time) *waiter {
 func newConsumerWaiter(req PollRequest, priority int) *waiter {
 	w := newWaiter(req, time.Now().Add(forever))
 	w.priority = priority
-	w.newError = make(chan struct{}, 1)
+	w.errChanged = make(chan struct{}, 1)
 	return w
 }
 
 const forever = 100 * 365 * 24 * time.Hour
 
-// filters reports whether the waiting consumer accepts only certain routing keys. If so, it can share a delivery query
+// hasKeyFilter reports whether the waiting consumer accepts only certain routing keys. If so, it can share a delivery query
 // only with waiters that want the same keys.
-func (w *waiter) filters() bool { return len(w.req.RoutingKeys) > 0 }
+func (w *waiter) hasKeyFilter() bool { return len(w.req.RoutingKeys) > 0 }
 
 // expired reports whether the waiter's deadline has passed.
 func (w *waiter) expired(now time.Time) bool { return !now.Before(w.deadline) }
 
-// await queues a waiter with its dispatcher, and waits for the result.
-func (dl *Deliverer) await(ctx context.Context, ch core.Channel, w *waiter) ([]Delivery, error) {
+// awaitDeliveries queues a waiter with its dispatcher, and waits for the result.
+func (dl *Deliverer) awaitDeliveries(ctx context.Context, ch core.Channel, w *waiter) ([]Delivery, error) {
 	_, hasDeadline := ctx.Deadline()
-	d := dl.join(ch, w, !hasDeadline)
+	d := dl.joinDispatcher(ch, w, !hasDeadline)
 	wait := time.NewTimer(time.Until(w.deadline))
 	defer wait.Stop()
 	stopping := dl.env.Stopping
@@ -64,33 +64,33 @@ func (dl *Deliverer) await(ctx context.Context, ch core.Channel, w *waiter) ([]D
 		select {
 		case <-w.done:
 			if ctx.Err() != nil {
-				d.abandon(w)
+				d.removeAndRelease(w)
 				return nil, ctx.Err()
 			}
 			return w.deliveries, w.err
 		case <-wait.C:
 			// The poll has timed out. If the dispatcher has not yet tried to fetch messages for it, keep waiting for
 			// the result of that first attempt.
-			if d.dismiss(w) {
+			if d.removeTimedOut(w) {
 				return nil, w.err
 			}
 		case <-stopping:
-			if d.dismiss(w) {
+			if d.removeTimedOut(w) {
 				return nil, core.ShuttingDown()
 			}
 			stopping = nil
 		case <-ctx.Done():
-			d.abandon(w)
+			d.removeAndRelease(w)
 			return nil, ctx.Err()
 		}
 	}
 }
 
-// join adds the waiter to its dispatcher, and starts the dispatcher if necessary. If the last claim emptied the queue
+// joinDispatcher adds the waiter to its dispatcher, and starts the dispatcher if necessary. If the last claim emptied the queue
 // and no wake-up has come since, the first attempt is put off until the next wake-up or the waiter's deadline.
 //
 // If helps is true, the calling goroutine makes the first attempt itself, as in Coalescer.Submit.
-func (dl *Deliverer) join(ch core.Channel, w *waiter, helps bool) *dispatcher {
+func (dl *Deliverer) joinDispatcher(ch core.Channel, w *waiter, helps bool) *dispatcher {
 	d, first := dl.enqueue(ch, w)
 	if !first {
 		return d
@@ -98,7 +98,7 @@ func (dl *Deliverer) join(ch core.Channel, w *waiter, helps bool) *dispatcher {
 	if helps {
 		select {
 		case <-d.woken:
-			d.attempt()
+			d.attemptDelivery()
 			if _, needed := d.markAsleep(); !needed {
 				return d
 			}
@@ -119,7 +119,7 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	defer dl.mu.Unlock()
 	d = dl.dispatchers[ch.ID]
 	if d == nil {
-		d = &dispatcher{deliverer: dl, channel: ch, woken: make(chan struct{}, 1), maxPerWaiter: unlimited, allowance: unlimited, lowestReleased: math.MaxInt64}
+		d = &dispatcher{deliverer: dl, channel: ch, woken: make(chan struct{}, 1), maxPerWaiter: unlimited, rateLimitRemaining: unlimited, lowestReleasedID: math.MaxInt64}
 		dl.dispatchers[ch.ID] = d
 	}
 	at := len(d.waiters)
@@ -129,7 +129,7 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	d.waiters = slices.Insert(d.waiters, at, w)
 	d.gatherer.Came(len(d.waiters), false)
 	now := time.Now()
-	if w.filters() || w.ack != nil || w.expired(now) || now.Sub(d.emptySince) > fallbackInterval {
+	if w.hasKeyFilter() || w.ack != nil || w.expired(now) || now.Sub(d.emptySince) > fallbackInterval {
 		d.wake()
 	}
 	first = !d.running
@@ -137,9 +137,9 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	return d, first
 }
 
-// dismiss removes a waiting poll that has timed out. It returns false, and leaves the poll waiting, if a delivery query
+// removeTimedOut removes a waiting poll that has timed out. It returns false, and leaves the poll waiting, if a delivery query
 // for it is running or none has been tried yet. The dispatcher then responds once that query has run.
-func (d *dispatcher) dismiss(w *waiter) bool {
+func (d *dispatcher) removeTimedOut(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	if w.completed || w.claiming {
@@ -149,12 +149,12 @@ func (d *dispatcher) dismiss(w *waiter) bool {
 		d.wake()
 		return false
 	}
-	d.drop(w)
+	d.removeWithoutResult(w)
 	return true
 }
 
-// abandon removes a waiter whose caller went away, and releases its messages.
-func (d *dispatcher) abandon(w *waiter) {
+// removeAndRelease removes a waiter whose caller went away, and releases its messages.
+func (d *dispatcher) removeAndRelease(w *waiter) {
 	d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
 }
 
@@ -166,22 +166,22 @@ func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	if w.completed {
 		return w.deliveries
 	}
-	d.drop(w)
+	d.removeWithoutResult(w)
 	return nil
 }
 
-// resize changes how many messages a waiting consumer wants, and their lease, unless a delivery query for it is
+// updateWaiterLimits changes how many messages a waiting consumer wants, and their lease, unless a delivery query for it is
 // running. A waiter that wants none is removed, at once or when that query ends.
-func (d *dispatcher) resize(w *waiter, most int, lease time.Duration) (out bool) {
+func (d *dispatcher) updateWaiterLimits(w *waiter, most int, lease time.Duration) (out bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	switch {
 	case w.completed || w.claiming:
-		w.windowClosed = most <= 0
+		w.prefetchWindowClosed = most <= 0
 	case most > 0:
 		w.req.Max, w.req.Lease = most, lease
 	default:
-		d.drop(w)
+		d.removeWithoutResult(w)
 		return true
 	}
 	return false
@@ -197,17 +197,17 @@ func (d *dispatcher) lastError(w *waiter) error {
 // recordError records an attempt's error on a waiter that keeps waiting. A consumer is signalled if the error code has
 // changed.
 func (w *waiter) recordError(err error) {
-	if w.newError != nil && err != nil && !sameCode(err, w.err) {
+	if w.errChanged != nil && err != nil && !sameCode(err, w.err) {
 		select {
-		case w.newError <- struct{}{}:
+		case w.errChanged <- struct{}{}:
 		default:
 		}
 	}
 	w.err = err
 }
 
-// drop removes a waiter without a result. The dispatcher exits when its last waiter is gone.
-func (d *dispatcher) drop(w *waiter) {
+// removeWithoutResult removes a waiter without a result. The dispatcher exits when its last waiter is gone.
+func (d *dispatcher) removeWithoutResult(w *waiter) {
 	if d.remove(w); len(d.waiters) == 0 {
 		d.endPause()
 	}

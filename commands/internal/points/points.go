@@ -15,8 +15,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// longestDelay is the maximum retry backoff, during which the point delivers nothing.
-const longestDelay = 24 * time.Hour
+// maxRetryBackoff is the maximum retry backoff, during which the point delivers nothing.
+const maxRetryBackoff = 24 * time.Hour
 
 // Patch lists changes to a replication point's settings. It is exported as commands.PointPatch.
 type Patch struct {
@@ -27,9 +27,9 @@ type Patch struct {
 }
 
 const (
-	matchSQL = `-- commands.setMatch
+	setMatchSQL = `-- commands.setMatch
 select leat_core.set_match($1, $2, leat_core.parsed_match($3), nullif($4, ''))`
-	failurePolicySQL = `-- commands.failurePolicy
+	setFailurePolicySQL = `-- commands.failurePolicy
 select leat_core.set_failure_policy($1, $2, $3, $4, $5::text::jsonb, nullif($6, ''))`
 )
 
@@ -51,10 +51,10 @@ func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p 
 		if err != nil {
 			return err
 		}
-		statements = append(statements, stmt.NoRow(matchSQL, stream, point, string(match), actor))
+		statements = append(statements, stmt.NoRow(setMatchSQL, stream, point, string(match), actor))
 	}
 	if p.Match == nil || p != (Patch{Match: p.Match}) {
-		statements = append(statements, stmt.NoRow(failurePolicySQL, stream, point, p.MaxAttempts, p.ParkIn, retry, actor))
+		statements = append(statements, stmt.NoRow(setFailurePolicySQL, stream, point, p.MaxAttempts, p.ParkIn, retry, actor))
 	}
 	return stmt.Run(ctx, db, statements...)
 }
@@ -106,7 +106,7 @@ func retryJSON(r *spec.RetryPatch) (*string, error) {
 		if d == nil {
 			return
 		}
-		if stored[name] = time.Duration(*d).Seconds(); *d < 0 || time.Duration(*d) > longestDelay {
+		if stored[name] = time.Duration(*d).Seconds(); *d < 0 || time.Duration(*d) > maxRetryBackoff {
 			f.Invalid(-1, "retry."+name, "must be from 0s to 24h")
 		}
 	}

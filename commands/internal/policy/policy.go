@@ -19,8 +19,8 @@ import (
 
 // Maximum lengths of the lists in a policy.
 const (
-	maxClasses   = 100
-	maxProducers = 1000
+	maxErrorClasses = 100
+	maxProducers    = 1000
 )
 
 var fields = spec.PolicyFields()
@@ -34,8 +34,8 @@ var FieldOf = func() map[string]string {
 	return paths
 }()
 
-// given yields the fields that the patch sets, with their values.
-func (p Patch) given() iter.Seq2[spec.PolicyField, any] {
+// specifiedFields yields the fields that the patch sets, with their values.
+func (p Patch) specifiedFields() iter.Seq2[spec.PolicyField, any] {
 	return func(yield func(spec.PolicyField, any) bool) {
 		for i, pointer := range p.pointers() {
 			if v := reflect.ValueOf(pointer); !v.IsNil() && !yield(fields[i], v.Elem().Interface()) {
@@ -48,7 +48,7 @@ func (p Patch) given() iter.Seq2[spec.PolicyField, any] {
 // Columns returns the patch as a JSON object with the column names of leat.channels.
 func Columns(p Patch) (string, error) {
 	set := map[string]any{}
-	for field, value := range p.given() {
+	for field, value := range p.specifiedFields() {
 		switch v := value.(type) {
 		case time.Duration:
 			value = fmt.Sprintf("%.6f seconds", v.Seconds())
@@ -68,7 +68,7 @@ func Columns(p Patch) (string, error) {
 // Check records an error for each value that is out of range. The SQL functions check whether the channel's kind allows
 // the fields.
 func Check(f *check.Faults, p Patch) {
-	for field, value := range p.given() {
+	for field, value := range p.specifiedFields() {
 		switch v := value.(type) {
 		case time.Duration:
 			f.Between(-1, field.Path, v, durationOr(field.Min, 0), durationOr(field.Max, check.MaxAhead))
@@ -127,8 +127,8 @@ func checkText(f *check.Faults, field spec.PolicyField, s string) {
 
 func checkList(f *check.Faults, field spec.PolicyField, list []string) {
 	switch {
-	case field.Rule == "classes" && len(list) > maxClasses:
-		f.Invalid(-1, field.Path, "has more than %d error classes", maxClasses)
+	case field.Rule == "classes" && len(list) > maxErrorClasses:
+		f.Invalid(-1, field.Path, "has more than %d error classes", maxErrorClasses)
 	case len(list) > maxProducers:
 		f.Invalid(-1, field.Path, "has more than %d names", maxProducers)
 	}

@@ -32,7 +32,9 @@ type publishJob struct {
 	routesStale bool // the database found the broker's routes stale and ignored them
 }
 
-func (p *publishJob) Size() (items, weight int) { return p.items, p.weight + routeWeight*len(p.copies) }
+func (p *publishJob) Size() (items, weight int) {
+	return p.pendingCount, p.approxBytes + approxRouteBytes*len(p.copies)
+}
 
 // lockWaitMode says how a batch waits for other transactions.
 type lockWaitMode struct {
@@ -57,55 +59,57 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 	// Sort by channel, so that concurrent batches take their locks in the same order.
 	slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
 	var (
-		writes     []*write
+		writes     []*batchWrite
 		statements []stmt.Statement
 	)
 	for len(jobs) > 0 {
 		n := 1
 		for n < len(jobs) && jobs[n].channel.ID == jobs[0].channel.ID && jobs[n].table == jobs[0].table &&
-			jobs[n].amqp == jobs[0].amqp && jobs[n].refusesPerQueue() == jobs[0].refusesPerQueue() {
+			jobs[n].viaAMQP == jobs[0].viaAMQP && jobs[n].refusesPerQueue() == jobs[0].refusesPerQueue() {
 			n++
 		}
-		w := newWrite(jobs[:n])
-		w.reserve(pub.consumers, len(writes) == 0)
+		w := newBatchWrite(jobs[:n])
+		w.reserveConsumer(pub.consumers, len(writes) == 0)
 		writes, statements, jobs = append(writes, w), append(statements, w.statement(way)), jobs[n:]
 	}
 	err := pub.env.Commit(pub.env.Metrics.PublishCommits, statements...)
 	for _, w := range writes {
-		if w.deliver(err); err == nil && !w.result.delivery.Valid {
-			pub.published(w.jobs...)
+		if w.finishDirectDelivery(err); err == nil && !w.result.delivery.Valid {
+			pub.wakeConsumers(w.jobs...)
 		}
 	}
 	return err
 }
 
-// write is one call of leat_core.write_messages, for submissions that share their channel and their routing table.
-type write struct {
+// batchWrite is one call of leat_core.write_messages, for submissions that share their channel and their routing table.
+type batchWrite struct {
 	jobs        []*publishJob
 	columns     *publishColumns
 	reservation *deliver.Reservation // the waiting consumer to deliver to directly; nil if there is none
 	result      writeResult
 }
 
-func newWrite(jobs []*publishJob) *write { return &write{jobs: jobs, columns: newPublishColumns(jobs)} }
-
-// publishAll stores the pending messages of submissions that share their channel and their routing table.
-func publishAll(jobs []*publishJob, way lockWaitMode) stmt.Statement {
-	return newWrite(jobs).statement(way)
+func newBatchWrite(jobs []*publishJob) *batchWrite {
+	return &batchWrite{jobs: jobs, columns: newPublishColumns(jobs)}
 }
 
-func (x *write) statement(way lockWaitMode) stmt.Statement {
+// publishStatement stores the pending messages of submissions that share their channel and their routing table.
+func publishStatement(jobs []*publishJob, way lockWaitMode) stmt.Statement {
+	return newBatchWrite(jobs).statement(way)
+}
+
+func (x *batchWrite) statement(way lockWaitMode) stmt.Statement {
 	w := &x.result
-	return stmt.Record(publishSQL, x.reservation.AppendArgs(x.columns.args(way)), &w.ids, &w.statuses, &w.offsets, &w.notes,
-		&w.msgIndexes, &w.channels, &w.dead, &w.targets, &w.names, &w.stale, &w.versions,
-		&w.copies, &w.delivery, &w.deliveredAt, &w.leaseUntil, &w.priority, &w.headers).Then(func() error {
-		responses, err := w.responses(len(x.columns.keys))
+	return stmt.Record(publishSQL, x.reservation.AppendArgs(x.columns.args(way)), &w.ids, &w.statuses, &w.offsets, &w.statusDetails,
+		&w.msgIndexes, &w.channels, &w.dead, &w.targets, &w.targetNames, &w.routesStale, &w.versions,
+		&w.copyIDs, &w.delivery, &w.deliveredAt, &w.leaseUntil, &w.priority, &w.headers).Then(func() error {
+		responses, err := w.messageResults(len(x.columns.keys))
 		if err != nil {
 			return err
 		}
 		for _, job := range x.jobs {
 			n := len(job.pending)
-			job.responses, responses, job.routesStale = responses[:n:n], responses[n:], w.stale
+			job.responses, responses, job.routesStale = responses[:n:n], responses[n:], w.routesStale
 		}
 		return nil
 	})
@@ -116,14 +120,14 @@ type writeResult struct {
 	ids                  pgtype.FlatArray[int64]
 	statuses             []string
 	offsets              pgtype.FlatArray[pgtype.Int8]
-	notes                pgtype.FlatArray[pgtype.Text]
+	statusDetails        pgtype.FlatArray[pgtype.Text]
 	msgIndexes, channels pgtype.FlatArray[int32]
 	dead                 []bool
 	targets              pgtype.FlatArray[int32] // target channel IDs, in ascending order
-	names                pgtype.FlatArray[string]
-	stale                bool
+	targetNames          pgtype.FlatArray[string]
+	routesStale          bool
 	versions             pgtype.FlatArray[pgtype.Int8]
-	copies               pgtype.FlatArray[int64] // ID of each message's copy, if there is a single target
+	copyIDs              pgtype.FlatArray[int64] // ID of each message's copy, if there is a single target
 
 	delivery                pgtype.Int8 // null: the messages were not delivered at once
 	deliveredAt, leaseUntil pgtype.Timestamptz
@@ -131,8 +135,8 @@ type writeResult struct {
 	headers                 [][]byte
 }
 
-// responses unpacks the arrays into one result per message.
-func (w *writeResult) responses(messages int) ([]messageResult, error) {
+// messageResults unpacks the arrays into one result per message.
+func (w *writeResult) messageResults(messages int) ([]messageResult, error) {
 	responses := make([]messageResult, messages)
 	for i := range responses {
 		a := &responses[i]
@@ -142,8 +146,8 @@ func (w *writeResult) responses(messages int) ([]messageResult, error) {
 		}
 		a.status = cmp.Or(publishStatus(getCell(w.statuses, i)), stored)
 		a.version = getCell(w.versions, i).Int64
-		if note := getCell(w.notes, i); a.status != duplicate {
-			a.refuser = note.String
+		if note := getCell(w.statusDetails, i); a.status != duplicate {
+			a.refusingQueueOrKey = note.String
 		} else if note.Valid {
 			var first []struct {
 				Target string
@@ -157,8 +161,8 @@ func (w *writeResult) responses(messages int) ([]messageResult, error) {
 			}
 		}
 	}
-	if w.copies != nil {
-		only := []routedCopy{{id: eventstore.ChannelID(w.targets[0]), name: w.names[0]}}
+	if w.copyIDs != nil {
+		only := []routedCopy{{id: eventstore.ChannelID(w.targets[0]), name: w.targetNames[0]}}
 		for i := range responses {
 			responses[i].routedTo = only
 		}
@@ -166,7 +170,7 @@ func (w *writeResult) responses(messages int) ([]messageResult, error) {
 	for i, n := range w.msgIndexes {
 		to := routedCopy{id: eventstore.ChannelID(w.channels[i]), dead: getCell(w.dead, i)}
 		if at, copied := slices.BinarySearch(w.targets, w.channels[i]); copied {
-			to.name = w.names[at]
+			to.name = w.targetNames[at]
 		}
 		responses[n-1].recordArrival(to)
 	}

@@ -34,12 +34,12 @@ func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
 	setCell(&c.causes, n, i, ids)
 	c.latestCause = max(c.latestCause, ids[len(ids)-1])
 	data := domain.AppendCauses(append(make([]byte, 0, 64), `{"causedBy":[`...), ids)
-	setCell(&c.extras, n, i, stmt.Text(string(append(data, "]}"...))))
+	setCell(&c.causesJSON, n, i, stmt.Text(string(append(data, "]}"...))))
 }
 
-// placeCauses moves the causes that belong to another log into a header, so that they are never looked up. named is
+// moveForeignCauses moves the causes that belong to another log into a header, so that they are never looked up. named is
 // their log unless a message says otherwise. leat_core.place_causes does the same in SQL.
-func (p *submission) placeCauses(own, named eventstore.LogID) {
+func (p *submission) moveForeignCauses(own, named eventstore.LogID) {
 	cloned := false
 	for _, i := range p.pending {
 		m := &p.messages[i]
@@ -49,11 +49,11 @@ func (p *submission) placeCauses(own, named eventstore.LogID) {
 		if !cloned { // leave the caller's messages unchanged
 			p.messages, cloned = slices.Clone(p.messages), true
 		}
-		p.messages[i].placeCauses(own, named)
+		p.messages[i].moveForeignCauses(own, named)
 	}
 }
 
-func (m *Message) placeCauses(own, named eventstore.LogID) {
+func (m *Message) moveForeignCauses(own, named eventstore.LogID) {
 	var text string
 	headers := map[string]json.RawMessage{}
 	_ = json.Unmarshal(m.Headers, &headers) // they are validated, so this only fails if there are none
@@ -81,10 +81,10 @@ from leat_core.channels_of($1, true) with ordinality c (message_id, channel_id, 
 // log for a missing message is slow. Once the limit is reached, the unchecked IDs are dropped from CausedBy.
 const maxMissingCauses = 8
 
-// allowCauses checks that the publisher may refer to the messages listed in CausedBy, by calling allow with the channel
+// authorizeCauses checks that the publisher may refer to the messages listed in CausedBy, by calling allow with the channel
 // of each. For an AMQP request it removes the forbidden IDs instead of failing, because the client may just be echoing
 // a header that the broker added to a delivery.
-func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submission, allow func(channel string) error) error {
+func (pub *Publisher) authorizeCauses(ctx context.Context, db stmt.Querier, p *submission, allow func(channel string) error) error {
 	var ids []eventstore.MessageID
 	for _, i := range p.pending {
 		ids = append(ids, p.messages[i].CausedBy...)
@@ -105,7 +105,7 @@ func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submi
 				}
 				verdicts[channel] = allow(name)
 			}
-			if err := verdicts[channel]; err != nil && !p.amqp {
+			if err := verdicts[channel]; err != nil && !p.viaAMQP {
 				return err
 			} else if err != nil {
 				refused[ids[i]] = true
@@ -113,7 +113,7 @@ func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submi
 		}
 		ids = ids[len(channels):]
 	}
-	if p.amqp {
+	if p.viaAMQP {
 		for _, id := range ids {
 			refused[id] = true
 		}

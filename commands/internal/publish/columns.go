@@ -15,23 +15,23 @@ import (
 // if no message uses it.
 type publishColumns struct {
 	routes
-	channel          eventstore.ChannelID
-	singleTarget     eventstore.ChannelID // the sole target of all messages, sent instead of per-message routes; 0 if there is none
-	amqp, separately bool
-	requests         []int32
-	keys             []string
-	payloads         [][]byte
-	contentTypes     pgtype.FlatArray[pgtype.Text]
-	headers          pgtype.FlatArray[pgtype.Text]
-	priorities       []int16
-	delays, ttls     pgtype.FlatArray[pgtype.Interval]
-	dues, expires    pgtype.FlatArray[pgtype.Timestamptz]
-	dedupIDs, actors pgtype.FlatArray[pgtype.Text]
-	expected         pgtype.FlatArray[pgtype.Int8]
-	unchanged        pgtype.FlatArray[pgtype.Text]
-	extras           pgtype.FlatArray[pgtype.Text] // each message's CausedBy IDs, as JSON data for its event
-	causes           [][]eventstore.MessageID
-	latestCause      eventstore.MessageID
+	channel               eventstore.ChannelID
+	singleTarget          eventstore.ChannelID // the sole target of all messages, sent instead of per-message routes; 0 if there is none
+	amqp, refusePerQueue  bool
+	requestNumbers        []int32
+	keys                  []string
+	payloads              [][]byte
+	contentTypes          pgtype.FlatArray[pgtype.Text]
+	headers               pgtype.FlatArray[pgtype.Text]
+	priorities            []int16
+	delays, ttls          pgtype.FlatArray[pgtype.Interval]
+	dueTimes, expiryTimes pgtype.FlatArray[pgtype.Timestamptz]
+	dedupIDs, actors      pgtype.FlatArray[pgtype.Text]
+	expectedVersions      pgtype.FlatArray[pgtype.Int8]
+	expectedKeyVersions   pgtype.FlatArray[pgtype.Text]
+	causesJSON            pgtype.FlatArray[pgtype.Text] // each message's CausedBy IDs, as JSON data for its event
+	causes                [][]eventstore.MessageID
+	latestCause           eventstore.MessageID
 }
 
 func newPublishColumns(jobs []*publishJob) *publishColumns {
@@ -40,13 +40,13 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 		n += len(p.pending)
 	}
 	c := &publishColumns{
-		requests:   make([]int32, 0, n),
-		routes:     routes{table: jobs[0].table},
-		channel:    jobs[0].channel.ID,
-		amqp:       jobs[0].amqp,
-		separately: jobs[0].refusesPerQueue(),
-		keys:       make([]string, 0, n),
-		payloads:   make([][]byte, 0, n),
+		requestNumbers: make([]int32, 0, n),
+		routes:         routes{table: jobs[0].table},
+		channel:        jobs[0].channel.ID,
+		amqp:           jobs[0].viaAMQP,
+		refusePerQueue: jobs[0].refusesPerQueue(),
+		keys:           make([]string, 0, n),
+		payloads:       make([][]byte, 0, n),
 	}
 	if c.table != nil {
 		c.copies = make([]route, 0, n)
@@ -54,11 +54,11 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 	request := int32(0)
 	for _, p := range jobs {
 		for _, to := range p.copies {
-			to.message += len(c.keys)
+			to.messageIndex += len(c.keys)
 			c.copies = append(c.copies, to)
 		}
 		if p.expectedVersions != "" {
-			setCell(&c.unchanged, n, len(c.keys), stmt.Text(p.expectedVersions))
+			setCell(&c.expectedKeyVersions, n, len(c.keys), stmt.Text(p.expectedVersions))
 		}
 		request++
 		for _, i := range p.pending {
@@ -67,8 +67,8 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 			}
 			if causes := p.messages[i].CausedBy; len(causes) > 0 {
 				c.addCauses(n, len(c.keys), causes)
-			} else if p.input != 0 {
-				c.addCauses(n, len(c.keys), []eventstore.MessageID{p.input})
+			} else if p.defaultCause != 0 {
+				c.addCauses(n, len(c.keys), []eventstore.MessageID{p.defaultCause})
 			}
 			c.add(n, request, p.actor, &p.messages[i])
 		}
@@ -85,7 +85,7 @@ func (c *publishColumns) hasSingleTarget() bool {
 		return false
 	}
 	for i, to := range c.copies {
-		if to.message != i || to.Target != c.copies[0].Target || to.Key != c.keys[i] {
+		if to.messageIndex != i || to.Target != c.copies[0].Target || to.Key != c.keys[i] {
 			return false
 		}
 	}
@@ -94,8 +94,8 @@ func (c *publishColumns) hasSingleTarget() bool {
 
 // add appends a message. n is the length of the columns.
 func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
-	i := len(c.requests)
-	c.requests = append(c.requests, request)
+	i := len(c.requestNumbers)
+	c.requestNumbers = append(c.requestNumbers, request)
 	c.keys = append(c.keys, m.RoutingKey)
 	payload := m.Payload
 	if payload == nil {
@@ -118,16 +118,16 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 		setCell(&c.ttls, n, i, stmt.Interval(m.TTL))
 	}
 	if !m.DeliverAt.IsZero() {
-		setCell(&c.dues, n, i, timestamptzOf(m.DeliverAt))
+		setCell(&c.dueTimes, n, i, timestamptzOf(m.DeliverAt))
 	}
 	if !m.ExpiresAt.IsZero() {
-		setCell(&c.expires, n, i, timestamptzOf(m.ExpiresAt))
+		setCell(&c.expiryTimes, n, i, timestamptzOf(m.ExpiresAt))
 	}
 	if m.DedupID != "" {
 		setCell(&c.dedupIDs, n, i, stmt.Text(m.DedupID))
 	}
 	if m.ExpectedVersion != nil {
-		setCell(&c.expected, n, i, pgtype.Int8{Int64: *m.ExpectedVersion, Valid: true})
+		setCell(&c.expectedVersions, n, i, pgtype.Int8{Int64: *m.ExpectedVersion, Valid: true})
 	}
 	if actor != "" {
 		setCell(&c.actors, n, i, stmt.Text(actor))
@@ -161,16 +161,16 @@ func (c *publishColumns) args(way lockWaitMode) []any {
 	if c.table != nil {
 		version = pgtype.Int8{Int64: c.table.Version, Valid: true}
 	}
-	slices.SortFunc(c.copies, func(a, b route) int { return cmp.Or(cmp.Compare(a.Target, b.Target), a.message-b.message) })
+	slices.SortFunc(c.copies, func(a, b route) int { return cmp.Or(cmp.Compare(a.Target, b.Target), a.messageIndex-b.messageIndex) })
 	for i, to := range c.copies {
-		setCell(&msgIndexes, len(c.copies), i, int32(to.message+1))
+		setCell(&msgIndexes, len(c.copies), i, int32(to.messageIndex+1))
 		setCell(&targets, len(c.copies), i, int32(to.Target))
 		setCell(&keys, len(c.copies), i, to.Key)
 	}
 	return []any{
-		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dues, c.expires, c.dedupIDs,
-		c.delays, c.ttls, c.requests, way.timeout.Milliseconds(), version, msgIndexes, targets, keys, c.expected, c.unchanged, c.amqp, c.separately,
+		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dueTimes, c.expiryTimes, c.dedupIDs,
+		c.delays, c.ttls, c.requestNumbers, way.timeout.Milliseconds(), version, msgIndexes, targets, keys, c.expectedVersions, c.expectedKeyVersions, c.amqp, c.refusePerQueue,
 		pgtype.Int4{Int32: int32(c.singleTarget), Valid: c.singleTarget != 0},
-		c.extras, int64(c.latestCause),
+		c.causesJSON, int64(c.latestCause),
 	}
 }

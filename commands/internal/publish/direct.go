@@ -8,24 +8,24 @@ import (
 	"leat/eventstore"
 )
 
-// directBytes limits the payload bytes of a direct delivery, because they are copied in memory.
-const directBytes = 256 << 10
+// maxDirectDeliveryBytes limits the payload bytes of a direct delivery, because they are copied in memory.
+const maxDirectDeliveryBytes = 256 << 10
 
-// reserve looks for a waiting consumer to deliver these messages to directly. If blocking is true, it may wait briefly
+// reserveConsumer looks for a waiting consumer to deliver these messages to directly. If blocking is true, it may wait briefly
 // for one (see Deliverer.Reserve).
-func (x *write) reserve(consumers *deliver.Deliverer, blocking bool) {
+func (x *batchWrite) reserveConsumer(consumers *deliver.Deliverer, blocking bool) {
 	ch, weight := x.jobs[0].channel, 0
 	for _, job := range x.jobs {
-		weight += job.weight
+		weight += job.approxBytes
 	}
-	if c := x.columns; weight <= directBytes && c.delays == nil && (c.singleTarget != 0 || !ch.Linked && !ch.Limited && !ch.KeysBounded) {
+	if c := x.columns; weight <= maxDirectDeliveryBytes && c.delays == nil && (c.singleTarget != 0 || !ch.Linked && !ch.Limited && !ch.KeysBounded) {
 		x.reservation = consumers.Reserve(cmp.Or(c.singleTarget, ch.ID), len(c.keys), blocking)
 	}
 }
 
-// deliver completes a direct delivery, if a waiting consumer was reserved for these messages. If the write committed,
+// finishDirectDelivery completes a direct delivery, if a waiting consumer was reserved for these messages. If the write committed,
 // the consumer gets the payloads from memory. The reservation ends either way.
-func (x *write) deliver(err error) {
+func (x *batchWrite) finishDirectDelivery(err error) {
 	if x.reservation == nil {
 		return
 	}
@@ -33,7 +33,7 @@ func (x *write) deliver(err error) {
 	if c, w := x.columns, &x.result; err == nil && w.delivery.Valid {
 		deliveries = make([]deliver.Delivery, len(w.ids))
 		for i, origin := range w.ids {
-			id := eventstore.MessageID(cmp.Or(getCell(w.copies, i), origin))
+			id := eventstore.MessageID(cmp.Or(getCell(w.copyIDs, i), origin))
 			headers := getCell(w.headers, i)
 			if headers == nil {
 				headers = json.RawMessage(`{}`)

@@ -45,8 +45,8 @@ type DurableState struct {
 	Duplicate bool  // the request had been accepted before
 }
 
-// check verifies that the request is the next in sequence.
-func (a *DurableAppend) check(s *DurableState, last string) error {
+// checkSequence verifies that the request is the next in sequence.
+func (a *DurableAppend) checkSequence(s *DurableState, last string) error {
 	if a.Producer != "" && a.Epoch < s.Epoch {
 		return eventstore.NewError(eventstore.ProducerRefused, "The producer has begun epoch %d, so requests of epoch %d are too late.", s.Epoch, a.Epoch)
 	}
@@ -70,10 +70,10 @@ func (a *DurableAppend) check(s *DurableState, last string) error {
 	return nil
 }
 
-// holdStreamSQL takes the locks for a publish. It is a separate statement, so that the next one sees the previous
+// lockStreamSQL takes the locks for a publish. It is a separate statement, so that the next one sees the previous
 // holder's changes.
 const (
-	holdStreamSQL = `-- commands.holdStream
+	lockStreamSQL = `-- commands.holdStream
 select pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), c.id),
        leat_core.take_append_locks(array[leat_core.append_lock(c.id, '')], true)
 from set_config('lock_timeout', $2, true)
@@ -93,11 +93,11 @@ left join lateral (
 left join leat.stream_producers l on l.channel_id = c.id and l.producer = ''
 where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
 
-	noteProducerSQL = `-- commands.noteProducer
+	advanceProducerSQL = `-- commands.noteProducer
 select leat_core.record_catalog('producer.advanced', $1, nullif($5, ''),
     jsonb_build_object('producer', $2::text, 'epoch', $3::bigint, 'seq', $4::text))`
 
-	confirmSQL = `-- commands.confirm
+	forceWALWriteSQL = `-- commands.confirm
 select leat_core.force_wal_write()`
 
 	closeStreamSQL = `-- commands.closeStream
@@ -118,9 +118,9 @@ func (pub *Publisher) AppendDurable(ctx context.Context, a DurableAppend) (s Dur
 		return s, err
 	}
 	defer leave()
-	deadline, delay := time.Now().Add(pub.wait), blockedBackoff.Min
+	deadline, delay := time.Now().Add(pub.maxLockWait), blockedBackoff.Min
 	for {
-		s, err = pub.tryDurable(ctx, &a)
+		s, err = pub.tryAppendDurable(ctx, &a)
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
 			return s, err
 		}
@@ -131,10 +131,10 @@ func (pub *Publisher) AppendDurable(ctx context.Context, a DurableAppend) (s Dur
 	}
 }
 
-func (pub *Publisher) tryDurable(ctx context.Context, a *DurableAppend) (s DurableState, err error) {
+func (pub *Publisher) tryAppendDurable(ctx context.Context, a *DurableAppend) (s DurableState, err error) {
 	select {
-	case pub.durable <- struct{}{}:
-		defer func() { <-pub.durable }()
+	case pub.durableAppendSlots <- struct{}{}:
+		defer func() { <-pub.durableAppendSlots }()
 	case <-ctx.Done():
 		return s, ctx.Err()
 	}
@@ -146,29 +146,29 @@ func (pub *Publisher) tryDurable(ctx context.Context, a *DurableAppend) (s Durab
 	if err != nil {
 		return s, publishError(eventstore.FromPg(err))
 	}
-	pub.env.Metrics.Received.Add(float64(job.stored))
-	pub.published(job)
+	pub.env.Metrics.Received.Add(float64(job.storedCount))
+	pub.wakeConsumers(job)
 	return s, nil
 }
 
 func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAppend, job *publishJob) (s DurableState, err error) {
 	var last string
-	err = stmt.Run(ctx, tx, stmt.NoRow(holdStreamSQL, a.Stream, StreamLockTimeout.String()),
+	err = stmt.Run(ctx, tx, stmt.NoRow(lockStreamSQL, a.Stream, StreamLockTimeout.String()),
 		stmt.OneRow(durableStateSQL, []any{a.Stream, a.Producer, a.Epoch}, &s.Channel, &s.End, &s.Closed, &s.Epoch, &s.Seq, &last))
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = core.ChannelNotFound(a.Stream)
 	}
 	if err == nil {
-		err = a.check(&s, last)
+		err = a.checkSequence(&s, last)
 	}
 	if err == nil && s.Duplicate {
-		err = stmt.Run(ctx, tx, stmt.NoRow(confirmSQL))
+		err = stmt.Run(ctx, tx, stmt.NoRow(forceWALWriteSQL))
 	}
 	if err != nil || s.Duplicate {
 		return s, err
 	}
 	if len(a.Messages) > 0 {
-		*job, err = pub.publishHeld(ctx, tx, s.Channel, PublishRequest{
+		*job, err = pub.publishToLockedStream(ctx, tx, s.Channel, PublishRequest{
 			Channel: a.Stream, Actor: a.Actor, Messages: a.Messages, MaxPayload: a.MaxPayload,
 		})
 		if err != nil {
@@ -179,10 +179,10 @@ func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAp
 	var notes []stmt.Statement
 	if a.Producer != "" {
 		s.Epoch, s.Seq = a.Epoch, a.Seq
-		notes = append(notes, stmt.NoRow(noteProducerSQL, s.Channel, a.Producer, a.Epoch, strconv.FormatInt(a.Seq, 10), a.Actor))
+		notes = append(notes, stmt.NoRow(advanceProducerSQL, s.Channel, a.Producer, a.Epoch, strconv.FormatInt(a.Seq, 10), a.Actor))
 	}
 	if a.StreamSeq != "" {
-		notes = append(notes, stmt.NoRow(noteProducerSQL, s.Channel, "", 0, a.StreamSeq, a.Actor))
+		notes = append(notes, stmt.NoRow(advanceProducerSQL, s.Channel, "", 0, a.StreamSeq, a.Actor))
 	}
 	if a.Close {
 		s.Closed = true
@@ -191,21 +191,21 @@ func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAp
 	return s, stmt.Run(ctx, tx, notes...)
 }
 
-// publishHeld publishes to a stream in a transaction that has already locked or created the stream.
-func (pub *Publisher) publishHeld(ctx context.Context, tx pgx.Tx, stream eventstore.ChannelID, req PublishRequest) (job publishJob, err error) {
+// publishToLockedStream publishes to a stream in a transaction that has already locked or created the stream.
+func (pub *Publisher) publishToLockedStream(ctx context.Context, tx pgx.Tx, stream eventstore.ChannelID, req PublishRequest) (job publishJob, err error) {
 	if ch, err := pub.env.Channels.Find(ctx, tx, req.Channel); err == nil && ch.ID != stream {
 		pub.env.Channels.Forget(req.Channel) // the stream was recreated
 	}
 	if job.submission, err = pub.preparePublish(ctx, tx, req); err != nil {
 		return job, err
 	}
-	defer pub.refund(job.submission, req.Actor)(nil)
-	if err := stmt.Run(ctx, tx, publishAll([]*publishJob{&job}, lockWaitMode{})); err != nil {
+	defer pub.rateLimitRefunder(job.submission, req.Actor)(nil)
+	if err := stmt.Run(ctx, tx, publishStatement([]*publishJob{&job}, lockWaitMode{})); err != nil {
 		return job, err
 	}
 	job.recordResults(job.responses)
 	if len(job.pending) > 0 && !job.channelGone {
-		job.giveUp()
+		job.refusePendingAsBusy()
 	}
 	_, err = job.result()
 	return job, err
@@ -253,12 +253,12 @@ from leat_core.write_copies(array(
     order by m.stream_offset), 'republish', false) a
 where a.status = 'stored'`
 
-	// cutErasedSQL checks whether the message at a stream's fork point has been erased. The fork reads that message, to
+	// forkPointErasedSQL checks whether the message at a stream's fork point has been erased. The fork reads that message, to
 	// make a truncated copy, before it takes the erasure lock, so an erasure may have run in between.
-	cutErasedSQL = `-- commands.cutErased
+	forkPointErasedSQL = `-- commands.cutErased
 select exists (select from leat_core.stream_contents($1, $2, 1) m where m.payload is null)`
 
-	forkPage = 10_000 // messages copied per page
+	forkPageSize = 10_000 // messages copied per page
 )
 
 // DeclareDurable implements commands.Broker.DeclareDurable.
@@ -284,25 +284,25 @@ func (pub *Publisher) DeclareDurable(ctx context.Context, actor string, spec Dur
 		if err != nil || !created {
 			return err
 		}
-		return pub.fillDurable(ctx, tx, actor, channel.ID, &spec)
+		return pub.populateNewStream(ctx, tx, actor, channel.ID, &spec)
 	})
 	pub.env.Channels.Forget(spec.Name)
 	return created, eventstore.FromPg(err)
 }
 
-// fillDurable gives a new stream its messages.
-func (pub *Publisher) fillDurable(ctx context.Context, tx pgx.Tx, actor string, stream eventstore.ChannelID, spec *DurableSpec) error {
+// populateNewStream gives a new stream its messages.
+func (pub *Publisher) populateNewStream(ctx context.Context, tx pgx.Tx, actor string, stream eventstore.ChannelID, spec *DurableSpec) error {
 	if fork := spec.Stream.Fork; fork != nil {
 		var erased bool
-		if err := stmt.Run(ctx, tx, stmt.NoRow(beginForkSQL, stream, spec.First, actor), stmt.OneRow(cutErasedSQL, []any{spec.Source, spec.End}, &erased)); err != nil {
+		if err := stmt.Run(ctx, tx, stmt.NoRow(beginForkSQL, stream, spec.First, actor), stmt.OneRow(forkPointErasedSQL, []any{spec.Source, spec.End}, &erased)); err != nil {
 			return err
 		}
 		if erased && fork.SubOffset > 0 && spec.End == fork.Offset {
 			return eventstore.NewError(eventstore.EventsGone, "The message in which the fork begins was erased.")
 		}
-		for at := spec.First; at < spec.End; at += forkPage {
+		for at := spec.First; at < spec.End; at += forkPageSize {
 			var copied eventstore.Offset
-			page := min(forkPage, spec.End-at)
+			page := min(forkPageSize, spec.End-at)
 			if err := stmt.QueryRow(ctx, tx, forkSQL, []any{stream, spec.Source, at, page, actor}, &copied); err != nil {
 				return err
 			}
@@ -313,7 +313,7 @@ func (pub *Publisher) fillDurable(ctx context.Context, tx pgx.Tx, actor string, 
 	}
 	if len(spec.Messages) > 0 {
 		pub.env.Channels.Forget(spec.Name)
-		if _, err := pub.publishHeld(ctx, tx, stream, PublishRequest{
+		if _, err := pub.publishToLockedStream(ctx, tx, stream, PublishRequest{
 			Channel: spec.Name, Actor: actor, Messages: spec.Messages, MaxPayload: cmp.Or(spec.MaxPayload, check.APIPayload),
 		}); err != nil {
 			return err

@@ -34,8 +34,8 @@ type Message struct {
 	CausedBy []eventstore.MessageID
 }
 
-// weight is roughly the size of the message on the wire.
-func (m *Message) weight() int {
+// approxBytes is roughly the size of the message on the wire.
+func (m *Message) approxBytes() int {
 	return len(m.Payload) + len(m.Headers) + len(m.RoutingKey) + 16*len(m.CausedBy) + 64
 }
 
@@ -89,23 +89,23 @@ func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, 
 	}
 	m.checkCauses(f, i)
 	m.checkTimes(f, i, now)
-	m.checkMode(f, i, ch)
+	m.checkAllowedFields(f, i, ch)
 }
 
-// checkMode records an error for fields that the channel does not allow.
-func (m *Message) checkMode(f *check.Faults, i int, ch core.Channel) {
+// checkAllowedFields records an error for fields that the channel does not allow.
+func (m *Message) checkAllowedFields(f *check.Faults, i int, ch core.Channel) {
 	if ch.FIFO && m.Priority > 0 && m.Priority <= check.MaxPriority {
 		f.Invalid(i, "priority", "must be 0 in a FIFO queue")
 	}
 	if m.ExpectedVersion != nil && !ch.Stream {
-		f.Invalid(i, "expectedVersion", needsVersioned)
+		f.Invalid(i, "expectedVersion", needsVersionedReason)
 	}
 	if field := m.queueOnlyField(); ch.Stream && field != "" {
-		f.Invalid(i, field, notInStream)
+		f.Invalid(i, field, queueOnlyFieldReason)
 	}
 }
 
-const notInStream = "cannot be given for a stream: every consumer reads all of it, in the order of the offsets"
+const queueOnlyFieldReason = "cannot be given for a stream: every consumer reads all of it, in the order of the offsets"
 
 // queueOnlyField returns the first field that a message of a stream may not have, or "".
 func (m *Message) queueOnlyField() string {

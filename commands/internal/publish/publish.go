@@ -74,18 +74,18 @@ func (pub *Publisher) Publish(ctx context.Context, req PublishRequest) (PublishR
 		return PublishResult{}, stmt.NotExecuted(err)
 	}
 	if len(p.messages) == 0 {
-		return p.checkOnly(ctx, pub.env.Pool, false)
+		return p.checkVersionsOnly(ctx, pub.env.Pool, false)
 	}
-	ctx, end := p.trace(ctx, pub.env.Traces)
-	refund := pub.refund(p, req.Actor)
-	wait := pub.wait
+	ctx, end := p.startSpan(ctx, pub.env.Traces)
+	refund := pub.rateLimitRefunder(p, req.Actor)
+	wait := pub.maxLockWait
 	if req.Impatient {
 		wait = min(wait, shortLockWait)
 	}
 	result, err := pub.publish(ctx, p, wait)
 	refund(err)
 	end(err)
-	pub.env.Metrics.Received.Add(float64(p.stored))
+	pub.env.Metrics.Received.Add(float64(p.storedCount))
 	return result, err
 }
 
@@ -96,12 +96,12 @@ func (pub *Publisher) PublishTx(ctx context.Context, tx pgx.Tx, req PublishReque
 		return PublishResult{}, err
 	}
 	if len(p.messages) == 0 {
-		return p.checkOnly(ctx, tx, true)
+		return p.checkVersionsOnly(ctx, tx, true)
 	}
-	defer pub.refund(p, req.Actor)(nil)
+	defer pub.rateLimitRefunder(p, req.Actor)(nil)
 	if len(p.pending) > 0 {
 		job := &publishJob{submission: p}
-		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{job}, lockWaitMode{wait: true})); err != nil {
+		if err := stmt.Run(ctx, tx, publishStatement([]*publishJob{job}, lockWaitMode{wait: true})); err != nil {
 			return PublishResult{}, publishError(err)
 		}
 		p.recordResults(job.responses)
@@ -141,14 +141,14 @@ func (pub *Publisher) preparePublish(ctx context.Context, db stmt.Querier, req P
 			break
 		}
 	}
-	p.expectedVersions = checkExpected(&f, ch, req)
+	p.expectedVersions = checkExpectedVersions(&f, ch, req)
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
 	p.addPending(now)
-	p.placeCauses(pub.env.LogID, req.CauseLog)
+	p.moveForeignCauses(pub.env.LogID, req.CauseLog)
 	if req.AllowCause != nil {
-		if err := pub.allowCauses(ctx, db, p, req.AllowCause); err != nil {
+		if err := pub.authorizeCauses(ctx, db, p, req.AllowCause); err != nil {
 			return nil, err
 		}
 	}
@@ -232,7 +232,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 				break
 			}
 			refreshed = true
-			if err := pub.refresh(ctx, p); err != nil {
+			if err := pub.reloadChannel(ctx, p); err != nil {
 				return p.fail(stmt.NotExecuted(err))
 			}
 			held = false
@@ -242,7 +242,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 			break
 		}
 		if time.Now().After(deadline) {
-			p.giveUp()
+			p.refusePendingAsBusy()
 			break
 		}
 		if err := pub.env.Pause(ctx, delay); err != nil {
@@ -258,29 +258,29 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 func (pub *Publisher) coalescer(p *publishJob, held bool) *batch.Coalescer[*publishJob] {
 	switch {
 	case held: // a separate batch, so that other publishes do not wait for the lock
-		return pub.blocked
+		return pub.blockedCoalescer
 	case p.channel.Stream || p.channel.Limited:
-		return pub.streams[int(p.channel.ID)%len(pub.streams)]
+		return pub.streamCoalescers[int(p.channel.ID)%len(pub.streamCoalescers)]
 	case p.channel.FIFO || p.channel.Linked && (p.table == nil || p.table.Ordered):
-		return pub.fifo
+		return pub.fifoCoalescer
 	default:
-		return pub.standard
+		return pub.standardCoalescer
 	}
 }
 
-// refresh looks up the channel by name again, because its cached ID no longer exists.
-func (pub *Publisher) refresh(ctx context.Context, p *submission) error {
+// reloadChannel looks up the channel by name again, because its cached ID no longer exists.
+func (pub *Publisher) reloadChannel(ctx context.Context, p *submission) error {
 	pub.env.Channels.Forget(p.channel.Name)
 	ch, err := pub.env.Channels.Find(ctx, pub.env.Pool, p.channel.Name)
 	if err != nil {
 		return err
 	}
-	p.moveTo(ch)
+	p.switchChannel(ch)
 	return nil
 }
 
-// published wakes the consumers of the channels where jobs have stored messages that can be delivered now.
-func (pub *Publisher) published(jobs ...*publishJob) {
+// wakeConsumers wakes the consumers of the channels where jobs have stored messages that can be delivered now.
+func (pub *Publisher) wakeConsumers(jobs ...*publishJob) {
 	ready := map[eventstore.ChannelID]struct{}{}
 	for _, job := range jobs {
 		if job.dueSoon {

@@ -13,32 +13,32 @@ import (
 
 // Publisher merges the publishes of one broker into shared transactions.
 type Publisher struct {
-	env       *core.Env
-	catalog   catalog.Declarations
-	consumers *deliver.Deliverer
-	wait      time.Duration // how long a publish retries while another transaction holds a key
-	routes    routing.Cache
-	producers producerRates
-	standard  *batch.Coalescer[*publishJob]   // publishes to standard queues
-	fifo      *batch.Coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
-	streams   []*batch.Coalescer[*publishJob] // batchers for streams and size-limited queues; a channel always uses the same one
-	blocked   *batch.Coalescer[*publishJob]   // publishes that were blocked by a lock
-	durable   chan struct{}                   // limits concurrent AppendDurable calls, so that other commands still get connections
+	env                *core.Env
+	catalog            catalog.Declarations
+	consumers          *deliver.Deliverer
+	maxLockWait        time.Duration // how long a publish retries while another transaction holds a key
+	routes             routing.Cache
+	producers          producerRates
+	standardCoalescer  *batch.Coalescer[*publishJob]   // publishes to standard queues
+	fifoCoalescer      *batch.Coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
+	streamCoalescers   []*batch.Coalescer[*publishJob] // batchers for streams and size-limited queues; a channel always uses the same one
+	blockedCoalescer   *batch.Coalescer[*publishJob]   // publishes that were blocked by a lock
+	durableAppendSlots chan struct{}                   // limits concurrent AppendDurable calls, so that other commands still get connections
 }
 
 // New returns a Publisher.
 func New(env *core.Env, d catalog.Declarations, consumers *deliver.Deliverer, wait time.Duration) *Publisher {
 	pub := &Publisher{
-		env: env, catalog: d, consumers: consumers, wait: wait,
-		producers: producerRates{rates: map[producer]*core.Rate{}},
-		durable:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/4)),
+		env: env, catalog: d, consumers: consumers, maxLockWait: wait,
+		producers:          producerRates{rates: map[producer]*core.Rate{}},
+		durableAppendSlots: make(chan struct{}, max(1, env.Pool.Config().MaxConns/4)),
 	}
-	pub.standard = pub.newCoalescer(standardBatches, batch.MaxItems, 0)
-	pub.fifo = pub.newCoalescer(fifoBatches, batch.MaxItems, fifoTimeout)
-	for range streamCoalescers {
-		pub.streams = append(pub.streams, pub.newCoalescer(fifoBatches, batch.MaxItems, StreamLockTimeout))
+	pub.standardCoalescer = pub.newCoalescer(standardParallelism, batch.MaxItems, 0)
+	pub.fifoCoalescer = pub.newCoalescer(fifoParallelism, batch.MaxItems, fifoLockTimeout)
+	for range streamCoalescerCount {
+		pub.streamCoalescers = append(pub.streamCoalescers, pub.newCoalescer(fifoParallelism, batch.MaxItems, StreamLockTimeout))
 	}
-	pub.blocked = pub.newCoalescer(blockedBatches, 1, 0)
+	pub.blockedCoalescer = pub.newCoalescer(blockedParallelism, 1, 0)
 	return pub
 }
 
@@ -46,15 +46,15 @@ func New(env *core.Env, d catalog.Declarations, consumers *deliver.Deliverer, wa
 // so a broker never competes with itself for the append lock of a key. The same holds for
 // the publishes of each stream.
 const (
-	standardBatches  = 2
-	fifoBatches      = 1
-	streamCoalescers = 2
-	blockedBatches   = 2
+	standardParallelism  = 2
+	fifoParallelism      = 1
+	streamCoalescerCount = 2
+	blockedParallelism   = 2
 )
 
 // Lock timeouts for a batch while another transaction publishes to the same stream, which delays every publish in the
 // batch. The timeout for FIFO batches is shorter, because all of the broker's FIFO publishes wait behind them.
 const (
 	StreamLockTimeout = 100 * time.Millisecond
-	fifoTimeout       = 20 * time.Millisecond
+	fifoLockTimeout   = 20 * time.Millisecond
 )

@@ -22,8 +22,8 @@ func producerOf(actor string) string {
 	return name
 }
 
-// maxRates limits the number of per-producer rate limiters in memory.
-const maxRates = 10_000
+// maxRateLimiters limits the number of per-producer rate limiters in memory.
+const maxRateLimiters = 10_000
 
 // producerRates holds a rate limiter for each producer that has published recently.
 type producerRates struct {
@@ -37,13 +37,13 @@ func (p *producerRates) allow(who producer, perSecond float64, messages int) tim
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if len(p.rates) >= maxRates {
+	if len(p.rates) >= maxRateLimiters {
 		for other, r := range p.rates {
 			if r.Idle(now) {
 				delete(p.rates, other)
 			}
 		}
-		if len(p.rates) >= maxRates {
+		if len(p.rates) >= maxRateLimiters {
 			clear(p.rates)
 		}
 	}
@@ -75,9 +75,9 @@ func (pub *Publisher) checkRate(ch core.Channel, actor string, messages int) err
 	return e
 }
 
-// refund returns a function to call when the publish ends. It refunds the producer's rate limit for messages that were
+// rateLimitRefunder returns a function to call when the publish ends. It refunds the producer's rate limit for messages that were
 // not stored. Messages with an unknown outcome are not refunded.
-func (pub *Publisher) refund(p *submission, actor string) func(error) {
+func (pub *Publisher) rateLimitRefunder(p *submission, actor string) func(error) {
 	if p.channel.PublishRate == 0 {
 		return func(error) {}
 	}
@@ -89,7 +89,7 @@ func (pub *Publisher) refund(p *submission, actor string) func(error) {
 		pub.producers.mu.Lock()
 		defer pub.producers.mu.Unlock()
 		if r := pub.producers.rates[who]; r != nil {
-			r.Pass(p.stored - charged)
+			r.Pass(p.storedCount - charged)
 		}
 	}
 }

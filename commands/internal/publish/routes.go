@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	maxRoutes   = 100_000 // routes per request that the broker computes in memory; the database handles a wider fan-out
-	routeWeight = 64      // roughly the bytes of a route on the wire
+	maxRoutes        = 100_000 // routes per request that the broker computes in memory; the database handles a wider fan-out
+	approxRouteBytes = 64      // roughly the bytes of a route on the wire
 )
 
 // routes lists the copies to make, as computed by the broker. If table is nil, the database does the routing.
@@ -19,7 +19,7 @@ type routes struct {
 
 type route struct {
 	routing.Route
-	message int // index among the pending messages
+	messageIndex int // index among the pending messages
 }
 
 // route decides where the pending messages go. It runs on the caller's goroutine, so a costly

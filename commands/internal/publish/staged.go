@@ -11,11 +11,11 @@ import (
 
 // Staged is a validated publish that is ready to be written in a broker-managed transaction.
 type Staged struct {
-	publisher *Publisher
-	p         *submission
-	job       *publishJob // the job from the most recent Write
-	end       func(error)
-	refund    func(error)
+	publisher       *Publisher
+	submission      *submission
+	job             *publishJob // the job from the most recent Write
+	endSpan         func(error)
+	refundRateLimit func(error)
 }
 
 // Stage validates a request. The caller must call Finish.
@@ -24,28 +24,28 @@ func (pub *Publisher) Stage(ctx context.Context, req PublishRequest) (*Staged, e
 	if err != nil {
 		return nil, stmt.NotExecuted(err)
 	}
-	_, end := p.trace(ctx, pub.env.Traces)
-	return &Staged{publisher: pub, p: p, end: end, refund: pub.refund(p, req.Actor)}, nil
+	_, end := p.startSpan(ctx, pub.env.Traces)
+	return &Staged{publisher: pub, submission: p, endSpan: end, refundRateLimit: pub.rateLimitRefunder(p, req.Actor)}, nil
 }
 
 // Linked reports whether links may take the messages to other channels.
-func (s *Staged) Linked() bool { return s.p.channel.Linked }
+func (s *Staged) Linked() bool { return s.submission.channel.Linked }
 
 // Write stores the messages in tx. A nonzero input becomes the cause of each message without CausedBy. Write may be
 // called again after a rollback.
 func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageID) (PublishResult, error) {
-	p := new(*s.p)
-	p.input = input
+	p := new(*s.submission)
+	p.defaultCause = input
 	s.job = &publishJob{submission: p}
 	if len(p.messages) == 0 {
-		return p.checkOnly(ctx, tx, true)
+		return p.checkVersionsOnly(ctx, tx, true)
 	}
 	for attempt := 0; attempt < 2 && len(p.pending) > 0; attempt++ {
-		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{s.job}, lockWaitMode{wait: true})); err != nil {
+		if err := stmt.Run(ctx, tx, publishStatement([]*publishJob{s.job}, lockWaitMode{wait: true})); err != nil {
 			return PublishResult{}, err
 		}
 		if p.recordResults(s.job.responses); p.channelGone && attempt == 0 {
-			if err := s.publisher.refresh(ctx, p); err != nil {
+			if err := s.publisher.reloadChannel(ctx, p); err != nil {
 				return PublishResult{}, err
 			}
 		}
@@ -55,11 +55,11 @@ func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageI
 
 // Finish ends the publish. If its last Write was committed, consumers are woken.
 func (s *Staged) Finish(committed bool, err error) {
-	s.end(err)
-	defer s.refund(err)
+	s.endSpan(err)
+	defer s.refundRateLimit(err)
 	if committed {
-		s.p.stored = s.job.stored
-		s.publisher.env.Metrics.Received.Add(float64(s.job.stored))
-		s.publisher.published(s.job)
+		s.submission.storedCount = s.job.storedCount
+		s.publisher.env.Metrics.Received.Add(float64(s.job.storedCount))
+		s.publisher.wakeConsumers(s.job)
 	}
 }

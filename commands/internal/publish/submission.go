@@ -19,48 +19,48 @@ type submission struct {
 	actor            string
 	messages         []Message
 	partial          bool
-	amqp             bool
-	input            eventstore.MessageID // default cause for messages without CausedBy; 0: none
+	viaAMQP          bool
+	defaultCause     eventstore.MessageID // default cause for messages without CausedBy; 0: none
 	expectedVersions string               // ExpectedVersions as JSON
 	outcomes         []Published
 	pending          []int // indexes of messages that have no outcome yet
-	items            int   // number of pending messages
-	weight           int
+	pendingCount     int   // number of pending messages
+	approxBytes      int
 	deliverable      bool // at least one message is not delayed
 	dueSoon          bool // at least one message has a short TTL or delay
 	channelGone      bool // the cached channel ID no longer exists
 	position         eventstore.Position
 	refused          check.Faults // why the request was refused
-	stored           int          // number of messages that were stored
+	storedCount      int          // number of messages that were stored
 }
 
 // publishStatus is the SQL type leat.write_status.
 type publishStatus string
 
 const (
-	stored            publishStatus = "stored"
-	duplicate         publishStatus = "duplicate"
-	dedupConflict     publishStatus = "dedup_conflict"
-	busy              publishStatus = "busy"
-	channelGone       publishStatus = "no_channel"
-	refusedWithOthers publishStatus = "refused_with_request"
-	queueFull         publishStatus = "queue_full"
-	overLimit         publishStatus = "over_limit"
-	producerRefused   publishStatus = "producer_refused"
-	versionConflict   publishStatus = "version_conflict"
-	notVersioned      publishStatus = "not_versioned"
-	causeUnknown      publishStatus = "unknown_cause"
+	stored             publishStatus = "stored"
+	duplicate          publishStatus = "duplicate"
+	dedupConflict      publishStatus = "dedup_conflict"
+	busy               publishStatus = "busy"
+	channelGone        publishStatus = "no_channel"
+	refusedWithRequest publishStatus = "refused_with_request"
+	queueFull          publishStatus = "queue_full"
+	overLimit          publishStatus = "over_limit"
+	producerRefused    publishStatus = "producer_refused"
+	versionConflict    publishStatus = "version_conflict"
+	notVersioned       publishStatus = "not_versioned"
+	causeUnknown       publishStatus = "unknown_cause"
 )
 
 // messageResult is the outcome of one transaction for one message.
 type messageResult struct {
-	id       eventstore.MessageID
-	status   publishStatus
-	dead     bool               // the message went to the dead letters
-	offset   *eventstore.Offset // set only in a stream
-	routedTo []routedCopy
-	refuser  string // the queue's name for queueFull and overLimit; the routing key for versionConflict
-	version  int64  // the message's version, or the key's current version for versionConflict
+	id                 eventstore.MessageID
+	status             publishStatus
+	dead               bool               // the message went to the dead letters
+	offset             *eventstore.Offset // set only in a stream
+	routedTo           []routedCopy
+	refusingQueueOrKey string // the queue's name for queueFull and overLimit; the routing key for versionConflict
+	version            int64  // the message's version, or the key's current version for versionConflict
 }
 
 // routedCopy is a channel that got a copy.
@@ -76,7 +76,7 @@ func newSubmission(ch core.Channel, req PublishRequest) *submission {
 		actor:    req.Actor,
 		messages: req.Messages,
 		partial:  req.Partial,
-		amqp:     req.AMQP,
+		viaAMQP:  req.AMQP,
 		outcomes: make([]Published, len(req.Messages)),
 	}
 }
@@ -97,42 +97,42 @@ func (p *submission) addPending(now time.Time) {
 			continue
 		}
 		p.pending = append(p.pending, i)
-		p.weight += p.messages[i].weight()
+		p.approxBytes += p.messages[i].approxBytes()
 		p.deliverable = p.deliverable || !p.messages[i].isDelayed(now)
 		p.dueSoon = p.dueSoon || p.messages[i].dueSoon(now)
 	}
-	p.items = len(p.pending)
+	p.pendingCount = len(p.pending)
 }
 
 // recordResults records the per-message results of a transaction.
 func (p *submission) recordResults(responses []messageResult) {
 	asked, still := p.pending, p.pending[:0:0]
 	for n, i := range asked {
-		if !p.settleOne(i, responses[n]) {
+		if !p.recordOutcome(i, responses[n]) {
 			still = append(still, i)
 		}
 	}
-	p.wait(asked, still)
+	p.keepPendingForRetry(asked, still)
 }
 
-// wait decides which messages stay pending for a retry. A rejected request has none. Unless the request is partial, it
+// keepPendingForRetry decides which messages stay pending for a retry. A rejected request has none. Unless the request is partial, it
 // is atomic, so all messages stay pending if any does.
-func (p *submission) wait(asked, still []int) {
+func (p *submission) keepPendingForRetry(asked, still []int) {
 	switch {
 	case p.refused.Err() != nil:
 		still = nil
 	case !p.partial && len(still) > 0:
 		still = asked
 	}
-	p.pending, p.items = still, len(still)
+	p.pending, p.pendingCount = still, len(still)
 }
 
-// settleOne records the outcome of a message. It returns false if the message is still pending.
-func (p *submission) settleOne(i int, a messageResult) bool {
+// recordOutcome records the outcome of a message. It returns false if the message is still pending.
+func (p *submission) recordOutcome(i int, a messageResult) bool {
 	switch a.status {
 	case stored, duplicate:
 		if a.status == stored {
-			p.stored++
+			p.storedCount++
 		}
 		outcome := Published{
 			MessageID: a.id, OriginMessageID: a.id, Offset: a.offset, Duplicate: a.status == duplicate, DeadLettered: a.dead,
@@ -146,8 +146,8 @@ func (p *submission) settleOne(i int, a messageResult) bool {
 		}
 		p.outcomes[i] = outcome
 		p.position = max(p.position, eventstore.Position(a.id))
-		if a.refuser != "" && p.refusesPerQueue() {
-			return p.refuseRequest(i, fullQueue(a.refuser))
+		if a.refusingQueueOrKey != "" && p.refusesPerQueue() {
+			return p.refuseRequest(i, queueFullError(a.refusingQueueOrKey))
 		}
 		return true
 	case dedupConflict:
@@ -158,33 +158,33 @@ func (p *submission) settleOne(i int, a messageResult) bool {
 		p.outcomes[i].MessageID, p.outcomes[i].OriginMessageID = a.id, a.id
 		return true
 	case versionConflict:
-		p.refuse(i, conflictOf(i, a.refuser, a.version))
+		p.refuse(i, versionConflictError(i, a.refusingQueueOrKey, a.version))
 		return true
 	case notVersioned:
-		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "expectedVersion", Message: needsVersioned})
+		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "expectedVersion", Message: needsVersionedReason})
 		return true
 	case causeUnknown:
 		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "causedBy", Message: "has an id that no earlier message can have"})
 		return true
 	case queueFull:
-		return p.refuseRequest(i, fullQueue(a.refuser))
+		return p.refuseRequest(i, queueFullError(a.refusingQueueOrKey))
 	case overLimit:
 		return p.refuseRequest(i, eventstore.NewError(eventstore.BatchTooLarge,
-			"The request is larger than the limit of the queue %s. Send several requests.", a.refuser))
+			"The request is larger than the limit of the queue %s. Send several requests.", a.refusingQueueOrKey))
 	case producerRefused:
 		return p.refuseRequest(i, eventstore.NewError(eventstore.ProducerRefused,
 			"The channel %s does not take messages of the producer %q.", p.channel.Name, producerOf(p.actor)))
 	case channelGone:
 		p.channelGone = true
-	case busy, refusedWithOthers:
+	case busy, refusedWithRequest:
 	}
 	return false
 }
 
 // refusesPerQueue reports whether a full queue refuses only its own copy of a message.
-func (p *submission) refusesPerQueue() bool { return p.amqp && p.partial }
+func (p *submission) refusesPerQueue() bool { return p.viaAMQP && p.partial }
 
-func fullQueue(name string) *eventstore.Error {
+func queueFullError(name string) *eventstore.Error {
 	e := eventstore.NewError(eventstore.QueueFull, "The queue %s is full.", name)
 	e.RetryAfter = eventstore.RetryFull
 	return e
@@ -202,27 +202,27 @@ func (p *submission) refuseRequest(i int, e *eventstore.Error) (settled bool) {
 	return true
 }
 
-// moveTo switches to a channel that was recreated under the same name, which may reject messages that the old one
+// switchChannel switches to a channel that was recreated under the same name, which may reject messages that the old one
 // allowed.
-func (p *submission) moveTo(ch core.Channel) {
+func (p *submission) switchChannel(ch core.Channel) {
 	p.channel, p.channelGone = ch, false
-	if p.amqp {
+	if p.viaAMQP {
 		p.messages = withoutRejectedOptions(p.messages, ch)
 	}
 	still := p.pending[:0:0]
 	for _, i := range p.pending {
 		var f check.Faults
-		if p.messages[i].checkMode(&f, i, ch); len(f.List) > 0 {
+		if p.messages[i].checkAllowedFields(&f, i, ch); len(f.List) > 0 {
 			p.refuse(i, f.List[0])
 		} else {
 			still = append(still, i)
 		}
 	}
-	p.wait(p.pending, still)
+	p.keepPendingForRetry(p.pending, still)
 }
 
-// giveUp refuses the pending messages as busy.
-func (p *submission) giveUp() {
+// refusePendingAsBusy refuses the pending messages as busy.
+func (p *submission) refusePendingAsBusy() {
 	for _, i := range p.pending {
 		p.refuse(i, eventstore.Error{
 			Code: eventstore.Busy, Index: i, RetryAfter: time.Second,
@@ -257,8 +257,8 @@ func (p *submission) result() (PublishResult, error) {
 	return PublishResult{Messages: p.outcomes, Position: p.position}, nil
 }
 
-// trace begins the span of the publish.
-func (p *submission) trace(ctx context.Context, t *telemetry.Traces) (context.Context, func(error)) {
+// startSpan begins the span of the publish.
+func (p *submission) startSpan(ctx context.Context, t *telemetry.Traces) (context.Context, func(error)) {
 	if t == nil {
 		return ctx, func(error) {}
 	}

@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	maxExpectedVersions = 1000
-	needsVersioned      = "needs a stream with the policy versioned"
+	maxExpectedVersions  = 1000
+	needsVersionedReason = "needs a stream with the policy versioned"
 )
 
-// checkExpected validates the ExpectedVersions of a request, and returns them as JSON, or "" if there are none.
-func checkExpected(f *check.Faults, ch core.Channel, req PublishRequest) string {
+// checkExpectedVersions validates the ExpectedVersions of a request, and returns them as JSON, or "" if there are none.
+func checkExpectedVersions(f *check.Faults, ch core.Channel, req PublishRequest) string {
 	switch {
 	case len(req.ExpectedVersions) == 0:
 		return ""
 	case !ch.Stream:
-		f.Invalid(-1, "expectedVersions", needsVersioned)
+		f.Invalid(-1, "expectedVersions", needsVersionedReason)
 	case req.Partial:
 		f.Invalid(-1, "expectedVersions", "cannot be given with partial")
 	case len(req.ExpectedVersions) > maxExpectedVersions:
@@ -39,29 +39,29 @@ func checkExpected(f *check.Faults, ch core.Channel, req PublishRequest) string 
 	return string(text)
 }
 
-// conflictOf returns the error of message i, whose request expected another version of a key.
-func conflictOf(i int, key string, version int64) eventstore.Error {
+// versionConflictError returns the error of message i, whose request expected another version of a key.
+func versionConflictError(i int, key string, version int64) eventstore.Error {
 	return eventstore.Error{
 		Code: eventstore.VersionConflict, Index: i, Current: &eventstore.KeyVersion{RoutingKey: key, Version: version},
 		Message: fmt.Sprintf("The key %q is at version %d, not at the expected one.", key, version),
 	}
 }
 
-const changedKeySQL = `-- commands.changedKey
+const findVersionConflictSQL = `-- commands.changedKey
 select c.key, coalesce(c.version, 0) from leat_core.changed_key($1, $2, $3) c`
 
-// checkOnly runs a request that has ExpectedVersions but no messages. If hold is true, the versions stay locked until
+// checkVersionsOnly runs a request that has ExpectedVersions but no messages. If hold is true, the versions stay locked until
 // db's transaction ends.
-func (p *submission) checkOnly(ctx context.Context, db stmt.Querier, hold bool) (PublishResult, error) {
+func (p *submission) checkVersionsOnly(ctx context.Context, db stmt.Querier, hold bool) (PublishResult, error) {
 	var (
 		key     *string
 		version int64
 	)
-	if err := stmt.QueryRow(ctx, db, changedKeySQL, []any{p.channel.Name, p.expectedVersions, hold}, &key, &version); err != nil {
+	if err := stmt.QueryRow(ctx, db, findVersionConflictSQL, []any{p.channel.Name, p.expectedVersions, hold}, &key, &version); err != nil {
 		return PublishResult{}, stmt.NotExecuted(err)
 	}
 	if key != nil {
-		return PublishResult{}, new(conflictOf(-1, *key, version))
+		return PublishResult{}, new(versionConflictError(-1, *key, version))
 	}
 	return PublishResult{}, nil
 }

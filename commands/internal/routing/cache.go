@@ -12,24 +12,24 @@ import (
 )
 
 const (
-	loadShare = 10              // reloading a channel whose links keep changing takes at most 1/10 of the time
-	maxPause  = 2 * time.Second // caps the pause after a slow reload, which may just have been waiting for a connection
-	idleTime  = time.Minute     // idle time after which a table may be evicted
+	reloadPauseFactor = 10              // reloading a channel whose links keep changing takes at most 1/10 of the time
+	maxReloadPause    = 2 * time.Second // caps the pause after a slow reload, which may just have been waiting for a connection
+	evictAfterIdle    = time.Minute     // idle time after which a table may be evicted
 )
 
 // Cache holds the compiled routing tables of the channels that a broker publishes to. Its zero value is ready for use.
 type Cache struct {
-	mu      sync.Mutex
-	entries map[eventstore.ChannelID]*entry
-	evicted time.Time
+	mu           sync.Mutex
+	entries      map[eventstore.ChannelID]*entry
+	lastEviction time.Time
 }
 
 type entry struct {
-	table   *Table
-	current bool
-	loading chan struct{} // closed when the load ends; nil: none runs
-	next    time.Time     // earliest time of the next reload
-	used    time.Time
+	table        *Table
+	upToDate     bool
+	loading      chan struct{} // closed when the load ends; nil: none runs
+	nextReloadAt time.Time     // earliest time of the next reload
+	lastUsed     time.Time
 }
 
 // Get returns the table of a channel, and loads it if necessary. nil leaves the routing to the database.
@@ -47,7 +47,7 @@ func (c *Cache) Get(ctx context.Context, pool *pgxpool.Pool, source eventstore.C
 		c.mu.Lock()
 		return e.table, ctx.Err()
 	}
-	if e.current || now.Before(e.next) {
+	if e.upToDate || now.Before(e.nextReloadAt) {
 		return e.table, nil
 	}
 	e.loading = make(chan struct{})
@@ -55,7 +55,7 @@ func (c *Cache) Get(ctx context.Context, pool *pgxpool.Pool, source eventstore.C
 	table, err := Load(ctx, pool, source)
 	c.mu.Lock()
 	close(e.loading)
-	*e = entry{table: table, current: err == nil, next: now.Add(min(loadShare*time.Since(now), maxPause)), used: now}
+	*e = entry{table: table, upToDate: err == nil, nextReloadAt: now.Add(min(reloadPauseFactor*time.Since(now), maxReloadPause)), lastUsed: now}
 	return table, err
 }
 
@@ -64,14 +64,14 @@ func (c *Cache) Outdated(source eventstore.ChannelID, table *Table) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.entries[source]; e != nil && e.table == table {
-		e.table, e.current = nil, false
+		e.table, e.upToDate = nil, false
 	}
 }
 
 func (c *Cache) entry(source eventstore.ChannelID, now time.Time) *entry {
-	if now.Sub(c.evicted) > idleTime {
-		maps.DeleteFunc(c.entries, func(_ eventstore.ChannelID, e *entry) bool { return e.used.Before(c.evicted) })
-		c.evicted = now
+	if now.Sub(c.lastEviction) > evictAfterIdle {
+		maps.DeleteFunc(c.entries, func(_ eventstore.ChannelID, e *entry) bool { return e.lastUsed.Before(c.lastEviction) })
+		c.lastEviction = now
 	}
 	e := c.entries[source]
 	if e == nil {
@@ -81,6 +81,6 @@ func (c *Cache) entry(source eventstore.ChannelID, now time.Time) *entry {
 		e = &entry{}
 		c.entries[source] = e
 	}
-	e.used = now
+	e.lastUsed = now
 	return e
 }

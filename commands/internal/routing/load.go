@@ -57,21 +57,21 @@ func Load(ctx context.Context, db stmt.Querier, source eventstore.ChannelID) (*T
 	t := &Table{Version: links[0].Version, source: nodeOf(source)}
 	for _, row := range links {
 		target := nodeOf(row.Target)
-		target.stores = row.Stores
+		target.storesMessages = row.Stores
 		nodeOf(row.Source).add(&link{row.ID, target, row.RewriteKey}, &row)
 		t.Ordered = t.Ordered || row.Ordered
-		t.byHeader = t.byHeader || row.Headers != nil
+		t.hasHeaderLinks = t.hasHeaderLinks || row.Headers != nil
 	}
 	return t, nil
 }
 
 func (n *node) add(l *link, row *linkRow) {
-	n.linked = true
+	n.hasLinks = true
 	switch row.Match {
 	case "all":
-		n.all = append(n.all, l)
+		n.matchAllLinks = append(n.matchAllLinks, l)
 	case "unmatched":
-		n.unmatched = append(n.unmatched, l)
+		n.fallbackLinks = append(n.fallbackLinks, l)
 	case "topic":
 		n.topics.add(row.Pattern, l)
 	case "exact":

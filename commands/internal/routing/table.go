@@ -29,18 +29,18 @@ type Table struct {
 	// Ordered hints that some target serializes its publishers: a FIFO queue, a stream or a queue with a limit.
 	Ordered bool
 
-	source   *node
-	byHeader bool // some link matches headers
+	source         *node
+	hasHeaderLinks bool // some link matches headers
 }
 
 // node is a channel with its enabled links, by match type.
 type node struct {
-	id             eventstore.ChannelID
-	stores, linked bool
-	all, unmatched []*link
-	exact          map[string][]*link
-	topics         trie
-	headers        []headerLink
+	id                           eventstore.ChannelID
+	storesMessages, hasLinks     bool
+	matchAllLinks, fallbackLinks []*link
+	exact                        map[string][]*link
+	topics                       trie
+	headers                      []headerLink
 }
 
 type link struct {
@@ -64,10 +64,10 @@ type hop struct {
 type Router struct {
 	Table *Table
 
-	matched    []*link
-	hops, next []hop
-	routes     []Route
-	reached    map[*node]bool
+	matched        []*link
+	hops, nextHops []hop
+	routes         []Route
+	reached        map[*node]bool
 }
 
 // Route returns where a message goes. The result is valid until the next call. headers is empty or a
@@ -75,15 +75,15 @@ type Router struct {
 //
 // A message reaches each channel once: over the fewest links, and then over the link with the lowest id.
 func (r *Router) Route(key string, headers []byte) []Route {
-	h := matching.ParseHeaders(headers, r.Table.byHeader)
+	h := matching.ParseHeaders(headers, r.Table.hasHeaderLinks)
 	if r.reached == nil {
 		r.reached = map[*node]bool{}
 	}
 	clear(r.reached)
-	r.routes, r.next = r.routes[:0], r.next[:0]
-	r.follow(r.Table.source, key, h)
-	for len(r.next) > 0 {
-		r.hops, r.next = r.next, r.hops[:0]
+	r.routes, r.nextHops = r.routes[:0], r.nextHops[:0]
+	r.followLinks(r.Table.source, key, h)
+	for len(r.nextHops) > 0 {
+		r.hops, r.nextHops = r.nextHops, r.hops[:0]
 		slices.SortFunc(r.hops, func(a, b hop) int { return cmp.Compare(a.id, b.id) })
 		for _, hop := range r.hops {
 			if r.reached[hop.target] {
@@ -93,22 +93,22 @@ func (r *Router) Route(key string, headers []byte) []Route {
 			if hop.rewriteKey != nil {
 				hop.key = *hop.rewriteKey
 			}
-			if hop.target.stores {
+			if hop.target.storesMessages {
 				r.routes = append(r.routes, Route{hop.target.id, hop.key})
 			}
-			if hop.target.linked {
-				r.follow(hop.target, hop.key, h)
+			if hop.target.hasLinks {
+				r.followLinks(hop.target, hop.key, h)
 			}
 		}
 	}
 	return r.routes
 }
 
-// follow adds the links of a channel that match a message to the next hops.
-func (r *Router) follow(from *node, key string, h matching.Headers) {
-	matched := from.byKey(append(r.matched[:0], from.all...), key)
+// followLinks adds the links of a channel that match a message to the next hops.
+func (r *Router) followLinks(from *node, key string, h matching.Headers) {
+	matched := from.appendKeyMatches(append(r.matched[:0], from.matchAllLinks...), key)
 	for _, more := range h.Keys {
-		matched = from.byKey(matched, more)
+		matched = from.appendKeyMatches(matched, more)
 	}
 	for _, l := range from.headers {
 		if l.rule.Matches(h) {
@@ -116,14 +116,14 @@ func (r *Router) follow(from *node, key string, h matching.Headers) {
 		}
 	}
 	if len(matched) == 0 {
-		matched = append(matched, from.unmatched...)
+		matched = append(matched, from.fallbackLinks...)
 	}
 	for _, l := range matched {
-		r.next = append(r.next, hop{l, key})
+		r.nextHops = append(r.nextHops, hop{l, key})
 	}
 	r.matched = matched
 }
 
-func (n *node) byKey(matched []*link, key string) []*link {
+func (n *node) appendKeyMatches(matched []*link, key string) []*link {
 	return n.topics.match(append(matched, n.exact[key]...), key)
 }

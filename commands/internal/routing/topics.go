@@ -4,10 +4,10 @@ import "strings"
 
 // trie holds topic patterns word by word: * matches one word, and # any number of words.
 type trie struct {
-	words      map[string]*trie
-	star, hash *trie
-	links      []*link // links whose patterns end at this node
-	nested     bool    // this # wildcard comes after another #, so a key can reach it in several ways
+	words            map[string]*trie
+	star, hash       *trie
+	links            []*link // links whose patterns end at this node
+	afterAnotherHash bool    // this # wildcard comes after another #, so a key can reach it in several ways
 }
 
 func (t *trie) add(pattern string, l *link) {
@@ -33,7 +33,7 @@ func (t *trie) child(word string, nested bool) *trie {
 		return t.star
 	case "#":
 		if t.hash == nil {
-			t.hash = &trie{nested: nested}
+			t.hash = &trie{afterAnotherHash: nested}
 		}
 		return t.hash
 	}
@@ -48,26 +48,26 @@ func (t *trie) child(word string, nested bool) *trie {
 
 // match appends the links whose patterns match a key.
 func (t *trie) match(links []*link, key string) []*link {
-	s := search{links: links}
+	s := trieSearch{links: links}
 	s.walk(t, key, key != "")
 	return s.links
 }
 
-// search is the state of matching one routing key against the trie. It visits each node at most once per word of the
+// trieSearch is the state of matching one routing key against the trie. It visits each node at most once per word of the
 // key. A # wildcard node needs to be entered only once, because the first visit has the longest remainder of the key
 // and tries all shorter ones.
-type search struct {
-	links   []*link
-	entered map[*trie]bool
+type trieSearch struct {
+	links            []*link
+	visitedHashNodes map[*trie]bool
 }
 
 // walk matches the rest of the key below t. more says whether any word is left, since words may be empty.
-func (s *search) walk(t *trie, rest string, more bool) {
+func (s *trieSearch) walk(t *trie, rest string, more bool) {
 	if t == nil {
 		return
 	}
-	if t.hash != nil && !s.entered[t.hash] {
-		s.enter(t.hash, rest, more)
+	if t.hash != nil && !s.visitedHashNodes[t.hash] {
+		s.matchHashWildcard(t.hash, rest, more)
 	}
 	if !more {
 		s.links = append(s.links, t.links...)
@@ -78,14 +78,14 @@ func (s *search) walk(t *trie, rest string, more bool) {
 	s.walk(t.star, rest, more)
 }
 
-// enter matches the topic wildcard # by trying every length: it consumes zero words of the routing key, then one, and
+// matchHashWildcard matches the topic wildcard # by trying every length: it consumes zero words of the routing key, then one, and
 // so on.
-func (s *search) enter(many *trie, rest string, more bool) {
-	if many.nested {
-		if s.entered == nil {
-			s.entered = map[*trie]bool{}
+func (s *trieSearch) matchHashWildcard(many *trie, rest string, more bool) {
+	if many.afterAnotherHash {
+		if s.visitedHashNodes == nil {
+			s.visitedHashNodes = map[*trie]bool{}
 		}
-		s.entered[many] = true
+		s.visitedHashNodes[many] = true
 	}
 	s.walk(many, rest, more)
 	for more {

@@ -29,7 +29,7 @@ func fieldsOf(text string) []string {
 	return strings.Fields(cmp.Or(macros[strings.ToLower(text)], strings.ReplaceAll(text, ", ", ",")))
 }
 
-const cronFields = `five fields, for the minute, hour, day of month, month and day of week, such as "0 3 * * *"`
+const cronFieldsHint = `five fields, for the minute, hour, day of month, month and day of week, such as "0 3 * * *"`
 
 func parseCron(text string) (cron.Schedule, error) {
 	fields := fieldsOf(text)
@@ -44,7 +44,7 @@ func parseCron(text string) (cron.Schedule, error) {
 		if at, err := parser.Parse(text); err == nil { // try the text as written, since a trailing comma may end a field
 			return at, nil
 		}
-		return nil, errors.New("must have " + cronFields)
+		return nil, errors.New("must have " + cronFieldsHint)
 	}
 	for i, full := range fullRangeSteps[len(fullRangeSteps)-len(fields):] {
 		if full.step != "" && (fields[i] == "*/"+full.step || fields[i] == full.value+"/"+full.step) {
@@ -53,7 +53,7 @@ func parseCron(text string) (cron.Schedule, error) {
 	}
 	at, err := parser.Parse(strings.Join(fields, " "))
 	if err != nil {
-		return nil, fmt.Errorf("is not valid (%w): it must have %s", err, cronFields)
+		return nil, fmt.Errorf("is not valid (%w): it must have %s", err, cronFieldsHint)
 	}
 	return at, nil
 }

@@ -63,15 +63,15 @@ func (t Timetable) Next(after time.Time) time.Time {
 		if !end.IsZero() && !end.After(from) { // advance a day: ZoneBounds ends too early on the last day of far-future leap years
 			end = from.Add(24 * time.Hour)
 		}
-		if run := t.untilChange(from); run.IsZero() || end.IsZero() || run.Before(end) {
+		if run := t.nextRunAtCurrentOffset(from); run.IsZero() || end.IsZero() || run.Before(end) {
 			return run
 		}
 		from = end
 	}
 }
 
-// untilChange returns the first run at or after from, assuming that the clock does not change again.
-func (t Timetable) untilChange(from time.Time) time.Time {
+// nextRunAtCurrentOffset returns the first run at or after from, assuming that the clock does not change again.
+func (t Timetable) nextRunAtCurrentOffset(from time.Time) time.Time {
 	changed, _ := from.ZoneBounds()
 	offset, before := offsetAt(from), offsetAt(changed.Add(-time.Second))
 	run, settled := t.firstRun(from, offset), changed.Add((offset - before).Abs())
@@ -81,7 +81,7 @@ func (t Timetable) untilChange(from time.Time) time.Time {
 		if skipped := t.firstRun(from, before); skipped.Before(settled) && skipped.Before(run) {
 			return skipped
 		}
-	case run.Before(settled) && !t.hourly(run.UTC().Add(offset)):
+	case run.Before(settled) && !t.runsEveryHour(run.UTC().Add(offset)):
 		return t.firstRun(settled, offset)
 	}
 	return run
@@ -101,8 +101,8 @@ func (t Timetable) firstRun(from time.Time, offset time.Duration) time.Time {
 	return wall.Add(-offset).In(t.zone)
 }
 
-// hourly reports whether a run, given as wall time in UTC, recurs in every hour of its day.
-func (t Timetable) hourly(wall time.Time) bool {
+// runsEveryHour reports whether a run, given as wall time in UTC, recurs in every hour of its day.
+func (t Timetable) runsEveryHour(wall time.Time) bool {
 	for hour := range 24 {
 		if at := wall.Add(time.Duration(hour-wall.Hour()) * time.Hour); !t.firstRun(at, 0).Equal(at) {
 			return false

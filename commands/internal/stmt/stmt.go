@@ -165,11 +165,11 @@ func Interval(d time.Duration) pgtype.Interval {
 func Time(t time.Time) pgtype.Timestamptz { return pgtype.Timestamptz{Time: t, Valid: !t.IsZero()} }
 
 // NotExecuted marks the error of a step before a command's first write, such as a lookup: the command has had no effect.
-func NotExecuted(err error) error { return withOutcome(err, false) }
+func NotExecuted(err error) error { return withUncertainFlag(err, false) }
 
 // MaybeExecuted marks an error as having an uncertain outcome. Use it for a failure that follows a write that was, or
 // may have been, committed.
-func MaybeExecuted(err error) error { return withOutcome(err, true) }
+func MaybeExecuted(err error) error { return withUncertainFlag(err, true) }
 
 // Uncertain reports whether a failed statement may have been committed.
 func Uncertain(err error) bool {
@@ -177,7 +177,7 @@ func Uncertain(err error) bool {
 	return ok && e.Uncertain
 }
 
-func withOutcome(err error, uncertain bool) error {
+func withUncertainFlag(err error, uncertain bool) error {
 	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
 	if !ok {
 		return err

@@ -16,8 +16,8 @@ func TestPropagatorsInMessages(t *testing.T) {
 		propagator, err := autoprop.TextMapPropagator(name)
 		require.NoError(t, err)
 		traces := Traces{Propagator: propagator}
-		headers := traces.withPublisher(trace.ContextWithSpanContext(t.Context(), span), []byte(`{"n":1}`))
+		headers := traces.injectSpanContext(trace.ContextWithSpanContext(t.Context(), span), []byte(`{"n":1}`))
 		require.NotContains(t, string(headers), "traceparent")
-		require.Equal(t, name != "none", traces.publisherOf(headers).SpanID() == span.SpanID(), name)
+		require.Equal(t, name != "none", traces.extractSpanContext(headers).SpanID() == span.SpanID(), name)
 	}
 }

@@ -27,19 +27,19 @@ type Traces struct {
 
 	tracer trace.Tracer
 
-	mu         sync.Mutex
-	publishers map[eventstore.Receipt]trace.SpanContext // publish span of each message in flight
-	receipts   []eventstore.Receipt                     // keys of the publishers map, oldest first
+	mu           sync.Mutex
+	publishSpans map[eventstore.Receipt]trace.SpanContext // publish span of each message in flight
+	receipts     []eventstore.Receipt                     // keys of the publishers map, oldest first
 }
 
 // NewTraces makes a Traces.
 func NewTraces(tracer trace.Tracer) *Traces {
-	return &Traces{Propagator: propagation.TraceContext{}, tracer: tracer, publishers: map[eventstore.Receipt]trace.SpanContext{}}
+	return &Traces{Propagator: propagation.TraceContext{}, tracer: tracer, publishSpans: map[eventstore.Receipt]trace.SpanContext{}}
 }
 
-// rememberedReceipts is how many messages in flight have their publisher remembered, so that a settlement
+// maxTrackedReceipts is how many messages in flight have their publisher remembered, so that a settlement
 // can link to it.
-const rememberedReceipts = 50_000
+const maxTrackedReceipts = 50_000
 
 // Received is a message that a consumer gets.
 type Received struct {
@@ -55,15 +55,15 @@ func StartPublish(ctx context.Context, t *Traces, channel string, headers []*jso
 		untraced []*json.RawMessage
 	)
 	for _, h := range headers {
-		if publisher := t.publisherOf(*h); publisher.IsValid() {
+		if publisher := t.extractSpanContext(*h); publisher.IsValid() {
 			links = append(links, trace.Link{SpanContext: publisher})
 		} else {
 			untraced = append(untraced, h)
 		}
 	}
-	ctx, span := t.start(ctx, "publish", "send", trace.SpanKindProducer, channel, time.Now(), links, len(headers))
+	ctx, span := t.startSpan(ctx, "publish", "send", trace.SpanKindProducer, channel, time.Now(), links, len(headers))
 	for _, h := range untraced {
-		*h = t.withPublisher(ctx, *h)
+		*h = t.injectSpanContext(ctx, *h)
 	}
 	return ctx, func(err error) { endSpan(span, err) }
 }
@@ -75,7 +75,7 @@ func (t *Traces) Receive(ctx context.Context, channel string, began time.Time, m
 	}
 	links := make([]trace.Link, 0, len(messages))
 	for _, m := range messages {
-		publisher := t.publisherOf(m.Headers)
+		publisher := t.extractSpanContext(m.Headers)
 		if !publisher.IsValid() {
 			continue
 		}
@@ -84,10 +84,10 @@ func (t *Traces) Receive(ctx context.Context, channel string, began time.Time, m
 			attribute.String("leat.origin_message.id", m.Origin.String()),
 		}})
 		if m.Receipt.Delivery != 0 {
-			t.remember(m.Receipt, publisher)
+			t.trackPublishSpan(m.Receipt, publisher)
 		}
 	}
-	_, span := t.start(ctx, "receive", "receive", trace.SpanKindClient, channel, began, links, len(messages))
+	_, span := t.startSpan(ctx, "receive", "receive", trace.SpanKindClient, channel, began, links, len(messages))
 	span.End()
 }
 
@@ -96,11 +96,11 @@ func (t *Traces) Settle(ctx context.Context, operation, channel string, began ti
 	if t == nil {
 		return
 	}
-	_, span := t.start(ctx, operation, "settle", trace.SpanKindClient, channel, began, t.forget(receipts), len(receipts))
+	_, span := t.startSpan(ctx, operation, "settle", trace.SpanKindClient, channel, began, t.takePublishSpanLinks(receipts), len(receipts))
 	endSpan(span, err)
 }
 
-func (t *Traces) start(
+func (t *Traces) startSpan(
 	ctx context.Context, operation, kind string, of trace.SpanKind, channel string, began time.Time, links []trace.Link, messages int,
 ) (context.Context, trace.Span) {
 	return t.tracer.Start(ctx, operation+" "+channel, trace.WithTimestamp(began), trace.WithSpanKind(of), trace.WithLinks(links...),
@@ -126,36 +126,36 @@ func endSpan(span trace.Span, err error) {
 	span.End()
 }
 
-func (t *Traces) remember(receipt eventstore.Receipt, publisher trace.SpanContext) {
+func (t *Traces) trackPublishSpan(receipt eventstore.Receipt, publisher trace.SpanContext) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.receipts) == rememberedReceipts {
-		for _, old := range t.receipts[:rememberedReceipts/2] {
-			delete(t.publishers, old)
+	if len(t.receipts) == maxTrackedReceipts {
+		for _, old := range t.receipts[:maxTrackedReceipts/2] {
+			delete(t.publishSpans, old)
 		}
-		t.receipts = slices.Delete(t.receipts, 0, rememberedReceipts/2)
+		t.receipts = slices.Delete(t.receipts, 0, maxTrackedReceipts/2)
 	}
-	t.publishers[receipt] = publisher
+	t.publishSpans[receipt] = publisher
 	t.receipts = append(t.receipts, receipt)
 }
 
-// forget removes the remembered publish spans of settled messages, and returns links to them.
-func (t *Traces) forget(receipts []eventstore.Receipt) (links []trace.Link) {
+// takePublishSpanLinks removes the remembered publish spans of settled messages, and returns links to them.
+func (t *Traces) takePublishSpanLinks(receipts []eventstore.Receipt) (links []trace.Link) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, receipt := range receipts {
-		if publisher, ok := t.publishers[receipt]; ok {
+		if publisher, ok := t.publishSpans[receipt]; ok {
 			links = append(links, trace.Link{SpanContext: publisher, Attributes: []attribute.KeyValue{
 				attribute.String("messaging.message.id", receipt.Message.String()),
 			}})
-			delete(t.publishers, receipt)
+			delete(t.publishSpans, receipt)
 		}
 	}
 	return links
 }
 
-// publisherOf returns the span that the headers of a message name.
-func (t *Traces) publisherOf(headers json.RawMessage) trace.SpanContext {
+// extractSpanContext returns the span that the headers of a message name.
+func (t *Traces) extractSpanContext(headers json.RawMessage) trace.SpanContext {
 	if _, w3c := t.Propagator.(propagation.TraceContext); len(headers) == 0 || w3c && !bytes.Contains(headers, []byte("traceparent")) {
 		return trace.SpanContext{}
 	}
@@ -172,8 +172,8 @@ func (t *Traces) publisherOf(headers json.RawMessage) trace.SpanContext {
 	return trace.SpanContextFromContext(t.Propagator.Extract(context.Background(), texts))
 }
 
-// withPublisher adds the span of ctx to headers, which are a JSON object, or nothing.
-func (t *Traces) withPublisher(ctx context.Context, headers json.RawMessage) json.RawMessage {
+// injectSpanContext adds the span of ctx to headers, which are a JSON object, or nothing.
+func (t *Traces) injectSpanContext(ctx context.Context, headers json.RawMessage) json.RawMessage {
 	carrier := propagation.MapCarrier{}
 	if t.Propagator.Inject(ctx, carrier); len(carrier) == 0 {
 		return headers

@@ -17,26 +17,28 @@ type Tracker struct {
 	env              *core.Env
 	lastReportFailed bool // the last report failed; only ReportService uses it
 
-	mu     sync.Mutex
-	counts map[string]int
+	mu               sync.Mutex
+	waitersByChannel map[string]int
 }
 
 // NewTracker returns a Tracker.
-func NewTracker(env *core.Env) *Tracker { return &Tracker{env: env, counts: map[string]int{}} }
+func NewTracker(env *core.Env) *Tracker {
+	return &Tracker{env: env, waitersByChannel: map[string]int{}}
+}
 
 // Add changes the number of callers that wait on a channel.
 func (w *Tracker) Add(channel string, n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.counts[channel] += n
+	w.waitersByChannel[channel] += n
 }
 
 // takeUsedChannels returns the channels on which anybody has waited since the last call.
 func (w *Tracker) takeUsedChannels() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	channels := slices.Collect(maps.Keys(w.counts))
-	maps.DeleteFunc(w.counts, func(_ string, n int) bool { return n == 0 })
+	channels := slices.Collect(maps.Keys(w.waitersByChannel))
+	maps.DeleteFunc(w.waitersByChannel, func(_ string, n int) bool { return n == 0 })
 	return channels
 }
 
