@@ -10,12 +10,12 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// waitersInterval is how often a broker with unflushed auto-commits checks whether a client of another broker, or a SQL
+// waiterPollInterval is how often a broker with unflushed auto-commits checks whether a client of another broker, or a SQL
 // caller, is waiting for a point.
-const waitersInterval = 25 * time.Millisecond
+const waiterPollInterval = 25 * time.Millisecond
 
-// autoCommit makes the subscriber's acks count as commits. Run stores them once a second, and when the subscription ends.
-func (s *Subscription) autoCommit() {
+// enableAutoCommit makes the subscriber's acks count as commits. Run stores them once a second, and when the subscription ends.
+func (s *Subscription) enableAutoCommit() {
 	s.member.autoCommit.Store(true)
 	s.member.signalProgress()
 }
@@ -23,17 +23,17 @@ func (s *Subscription) autoCommit() {
 // handledUpTo returns the offset to which acks allow a partition's cursor to advance. Once all deliveries are acked,
 // that includes messages that were skipped for this subscriber. The caller holds mu.
 func (s *Subscription) handledUpTo(sh *assignedPartition) eventstore.Offset {
-	read := max(sh.from, s.next)
-	if max(sh.acked, sh.committed) >= sh.sent {
+	read := max(sh.resumeOffset, s.next)
+	if max(sh.ackedUpTo, sh.committedUpTo) >= sh.sentUpTo {
 		return read
 	}
-	return min(sh.acked, read)
+	return min(sh.ackedUpTo, read)
 }
 
 // signalProgress signals that the member may have auto-commits to flush.
 func (m *membership) signalProgress() {
 	if m != nil && m.autoCommit.Load() {
-		signal(m.points.progress)
+		signal(m.points.autoCommitPending)
 	}
 }
 
@@ -47,7 +47,7 @@ limit 1`
 // Flush stores the automatic commits of a point's readers on this broker, and asks other brokers to do so soon. Callers
 // that wait for a point call it before each poll. After a failure, the commits are stored within a second as usual.
 func (p *Points) Flush(ctx context.Context, stream, point string) {
-	if alone := p.flushOwn(ctx, stream, point); alone {
+	if alone := p.flushLocalCommits(ctx, stream, point); alone {
 		return
 	}
 	if _, err := p.pool.Exec(ctx, announceWaitSQL, stream, point, p.broker); err != nil {
@@ -55,10 +55,10 @@ func (p *Points) Flush(ctx context.Context, stream, point string) {
 	}
 }
 
-// flushOwn stores the pending auto-commits of a replication point's readers on this broker. It returns true if the
+// flushLocalCommits stores the pending auto-commits of a replication point's readers on this broker. It returns true if the
 // point has a single partition and is read here, so that no other broker can have commits to flush.
-func (p *Points) flushOwn(ctx context.Context, stream, point string) (alone bool) {
-	p.flush(ctx, func(m *membership) bool {
+func (p *Points) flushLocalCommits(ctx context.Context, stream, point string) (alone bool) {
+	p.flushAutoCommits(ctx, func(m *membership) bool {
 		match := m.stream == stream && m.point == point
 		alone = alone || match && m.partitions == 1
 		return match
@@ -66,8 +66,8 @@ func (p *Points) flushOwn(ctx context.Context, stream, point string) (alone bool
 	return alone
 }
 
-// flush stores the automatic commits of some members, including those that have just left.
-func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
+// flushAutoCommits stores the automatic commits of some members, including those that have just left.
+func (p *Points) flushAutoCommits(ctx context.Context, match func(*membership) bool) {
 	var (
 		members []*membership
 		owners  = map[*commit]*membership{}
@@ -117,7 +117,7 @@ func (c *committer) store(ctx context.Context, batch []*commit) (stored []*commi
 		for _, v := range verdicts {
 			if one := batch[v.Item-1]; v.Code == "" {
 				stored = append(stored, one)
-			} else if v.Code == eventstore.Busy && one.lastOffset != renewOnly {
+			} else if v.Code == eventstore.Busy && one.lastOffset != renewOnlyOffset {
 				busy = append(busy, one)
 			}
 		}
@@ -137,29 +137,29 @@ func (m *membership) applyCommit(c *commit) {
 	}
 }
 
-const waitsSQL = `-- replication.waits
+const pointWaitCountSQL = `-- replication.waits
 select case when w.is_called then w.last_value else 0 end from leat.point_waits w`
 
-// serveWaiters flushes all auto-commits whenever a client of another broker, or a SQL caller, waits for a replication
+// flushForWaitersLoop flushes all auto-commits whenever a client of another broker, or a SQL caller, waits for a replication
 // point to advance. It polls for such waiters, because a SQL caller's NOTIFY would not arrive until its transaction
 // ends. Polling stops once Run's periodic flush has stored all progress.
-func (p *Points) serveWaiters(ctx context.Context) {
+func (p *Points) flushForWaitersLoop(ctx context.Context) {
 	var seen int64
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-p.progress:
+		case <-p.autoCommitPending:
 		}
 		for until := time.Now().Add(maintenanceInterval); time.Now().Before(until); {
 			asking, cancel := context.WithTimeout(ctx, maintenanceTimeout)
-			waits, err := queryOne[int64](asking, p.pool, waitsSQL)
+			waits, err := queryOne[int64](asking, p.pool, pointWaitCountSQL)
 			cancel()
 			if err == nil && waits != seen { // errors are ignored here, because Run reports database outages
 				seen = waits
-				p.flush(ctx, func(*membership) bool { return true })
+				p.flushAutoCommits(ctx, func(*membership) bool { return true })
 			}
-			if !supervise.Sleep(ctx, waitersInterval) {
+			if !supervise.Sleep(ctx, waiterPollInterval) {
 				return
 			}
 		}

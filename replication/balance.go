@@ -9,8 +9,8 @@ import (
 	"leat/eventstore"
 )
 
-// partitionReservation is how long a free partition is reserved for members that have few partitions.
-const partitionReservation = 2 * maintenanceInterval
+// partitionReserveTime is how long a free partition is reserved for members that have few partitions.
+const partitionReserveTime = 2 * maintenanceInterval
 
 // partitionsToTake returns the partitions that a group member should take, or request from their owners, to balance the group.
 // Members claim partitions for themselves, because any other member may be dead. The newest lease of the most loaded
@@ -22,7 +22,7 @@ func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted
 		if c.Left < 0 && c.Owner != member {
 			cursors[i].Owner, cursors[i].Successor = 0, 0
 		}
-		if reader := cursors[i].reader(); reader != 0 {
+		if reader := cursors[i].successorOrOwner(); reader != 0 {
 			held[reader]++
 		}
 	}
@@ -31,7 +31,7 @@ func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted
 		share = 1 // leave free partitions for members that own none, and so are not visible here
 	}
 	for i, c := range cursors {
-		if c.reader() == 0 && (held[member] < share || c.Left < -partitionReservation) {
+		if c.successorOrOwner() == 0 && (held[member] < share || c.Left < -partitionReserveTime) {
 			held[member]++
 			cursors[i].Successor = member
 		}
@@ -42,7 +42,7 @@ func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted
 	for {
 		from, most := -1, held[member]+1
 		for i, c := range cursors {
-			if n := held[c.reader()]; n > most || n == most && from >= 0 && c.Lease > cursors[from].Lease {
+			if n := held[c.successorOrOwner()]; n > most || n == most && from >= 0 && c.Lease > cursors[from].Lease {
 				from, most = i, n
 			}
 		}
@@ -50,16 +50,16 @@ func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted
 			return wanted
 		}
 		wanted = append(wanted, cursors[from])
-		held[cursors[from].reader()]--
+		held[cursors[from].successorOrOwner()]--
 		held[member]++
 		cursors[from].Successor = member
 	}
 }
 
-// reader returns the next reader of a partition, or 0 if it has none.
-func (c cursorState) reader() eventstore.Position { return cmp.Or(c.Successor, c.Owner) }
+// successorOrOwner returns the next reader of a partition, or 0 if it has none.
+func (c cursorState) successorOrOwner() eventstore.Position { return cmp.Or(c.Successor, c.Owner) }
 
-const takeCursorsSQL = `-- replication.takeCursors
+const acquirePartitionsSQL = `-- replication.takeCursors
 with held as materialized (
     select c.partition, c.owner is null or c.owner = r.me or e.until < clock_timestamp() as free, r.me
     from leat.point_cursors c
@@ -85,14 +85,14 @@ func (p *Points) acquirePartitions(ctx context.Context, m *membership, wanted []
 	for i, c := range wanted {
 		partitions[i], leases[i] = int16(c.Partition), int64(c.Lease)
 	}
-	tag, err := p.pool.Exec(ctx, takeCursorsSQL, m.channel, m.point, partitions, leases, m.member, p.broker, m.memberNumber, leaseTime)
+	tag, err := p.pool.Exec(ctx, acquirePartitionsSQL, m.channel, m.point, partitions, leases, m.member, p.broker, m.memberNumber, leaseTime)
 	if tag.RowsAffected() > 0 {
 		p.wakeUp() // the next poll picks up the result
 	}
 	return eventstore.FromPg(err)
 }
 
-const releaseCursorsSQL = `-- replication.releaseCursors
+const releasePartitionsSQL = `-- replication.releaseCursors
 with held as materialized (
     select c.channel_id, c.name, c.partition, r.joined
     from unnest($1::integer[], $2::text[], $3::bigint[], $4::smallint[]) r (channel, point, joined, partition)
@@ -113,10 +113,10 @@ set owner = case when (c.owner).joined <> h.joined then c.owner end,
 from held h
 where c.channel_id = h.channel_id and c.name = h.name and c.partition = h.partition`
 
-// release gives up the partitions that this broker's members no longer read. Each stays reserved briefly for the member
+// releasePartitions gives up the partitions that this broker's members no longer read. Each stays reserved briefly for the member
 // that requested it. Cursors locked by another transaction are left for the next call. If the requesting member leaves,
 // the owner keeps its lease, because it has yet to commit.
-func (p *Points) release(ctx context.Context, members, leaving []*membership) error {
+func (p *Points) releasePartitions(ctx context.Context, members, leaving []*membership) error {
 	var (
 		channels   []int32
 		points     []string
@@ -128,7 +128,7 @@ func (p *Points) release(ctx context.Context, members, leaving []*membership) er
 		joins, partitions = append(joins, int64(m.memberNumber)), append(partitions, partition)
 	}
 	for _, m := range members {
-		for _, partition := range m.stopped() {
+		for _, partition := range m.releasablePartitions() {
 			add(m, new(int16(partition)))
 		}
 	}
@@ -138,13 +138,13 @@ func (p *Points) release(ctx context.Context, members, leaving []*membership) er
 	if len(channels) == 0 {
 		return nil
 	}
-	_, err := p.pool.Exec(ctx, releaseCursorsSQL, channels, points, joins, partitions, partitionReservation)
+	_, err := p.pool.Exec(ctx, releasePartitionsSQL, channels, points, joins, partitions, partitionReserveTime)
 	return eventstore.FromPg(err)
 }
 
-// backlog holds the offsets that were delivered and not acknowledged, in the order of their
+// unackedOffsets holds the offsets that were delivered and not acknowledged, in the order of their
 // delivery, as ranges.
-type backlog struct {
+type unackedOffsets struct {
 	runs  []offsetRun
 	count int
 }
@@ -152,7 +152,7 @@ type backlog struct {
 type offsetRun struct{ first, last eventstore.Offset }
 
 // add adds a delivered message.
-func (b *backlog) add(offset eventstore.Offset) {
+func (b *unackedOffsets) add(offset eventstore.Offset) {
 	b.count++
 	if n := len(b.runs); n > 0 && b.runs[n-1].last == offset-1 {
 		b.runs[n-1].last = offset
@@ -162,7 +162,7 @@ func (b *backlog) add(offset eventstore.Offset) {
 }
 
 // ack removes all offsets up to and including offset. It reports whether there were any.
-func (b *backlog) ack(offset eventstore.Offset) bool {
+func (b *unackedOffsets) ack(offset eventstore.Offset) bool {
 	before := b.count
 	done := 0
 	for ; done < len(b.runs) && b.runs[done].last <= offset; done++ {

@@ -14,10 +14,10 @@ func TestLateMemberGetsTheNewestLease(t *testing.T) {
 	cursors := []cursorState{
 		{Partition: 0, Owner: standIn, Lease: 10, Left: leaseTime},
 		{Partition: 1, Owner: other, Lease: 11, Left: leaseTime},
-		{Partition: 2, Lease: 12, Left: -partitionReservation / 2},
+		{Partition: 2, Lease: 12, Left: -partitionReserveTime / 2},
 	}
 	require.Empty(t, partitionsToTake(standIn, cursors), "it is reserved for members without a partition")
-	cursors[2].Left = -2 * partitionReservation
+	cursors[2].Left = -2 * partitionReserveTime
 	require.Equal(t, cursors[2:], partitionsToTake(standIn, cursors))
 	cursors[2] = cursorState{Partition: 2, Owner: standIn, Lease: 13, Left: leaseTime}
 	require.Equal(t, cursors[2:], partitionsToTake(late, cursors))

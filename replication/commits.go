@@ -16,10 +16,10 @@ import (
 const (
 	// everyPartition is the partition number of a commit for all partitions.
 	everyPartition = -1
-	// renewOnly is the offset of a commit that only renews a lease.
-	renewOnly eventstore.Offset = -1
-	// flushRows is the maximum number of commits per transaction.
-	flushRows = 10_000
+	// renewOnlyOffset is the offset of a commit that only renews a lease.
+	renewOnlyOffset eventstore.Offset = -1
+	// maxCommitsPerFlush is the maximum number of commits per transaction.
+	maxCommitsPerFlush = 10_000
 	// flushTimeout is the timeout of one flush attempt.
 	flushTimeout    = 10 * time.Second
 	flushPause      = 10 * time.Millisecond // pause after a flush with several callers, because frequent flushes slow publishers down
@@ -43,7 +43,7 @@ type committer struct {
 	queue   []*commit
 	running bool
 
-	lastFlushShared bool // the last flush had several callers; only flushAll uses it
+	lastFlushWasBatched bool // the last flush had several callers; only flushAll uses it
 }
 
 // commit is the progress of one caller in one partition, or in all partitions.
@@ -57,14 +57,14 @@ type commit struct {
 	lease      eventstore.Position // the reader's lease; 0 for an operator's commit
 	actor      string
 
-	generation eventstore.Position // the point's generation when the message was delivered; 0: any
-	reader     eventstore.Position // the subscription that got the message; 0: any
-	floor      eventstore.Offset   // the commit counts only if the cursor has reached this offset
+	generation      eventstore.Position // the point's generation when the message was delivered; 0: any
+	subscriptionID  eventstore.Position // the subscription that got the message; 0: any
+	minCursorOffset eventstore.Offset   // the commit counts only if the cursor has reached this offset
 
-	done      chan struct{}
-	err       error
-	pause     time.Duration // backoff before the next attempt
-	abandoned chan struct{} // closed when the caller no longer waits
+	done        chan struct{}
+	err         error
+	busyBackoff time.Duration // backoff before the next attempt
+	abandoned   chan struct{} // closed when the caller no longer waits
 }
 
 // submit waits for the flush that contains the commit. If a flush fails because of the
@@ -98,24 +98,24 @@ func (c *committer) flushAll() {
 	var batch []*commit
 	task := supervise.Task{Name: "commit points", Logger: c.logger, Backoff: supervise.Backoff{Min: minFlushBackoff, Max: maxFlushBackoff}}
 	delay := minFlushBackoff
-	if c.lastFlushShared {
+	if c.lastFlushWasBatched {
 		<-time.After(firstFlushDelay)
 	}
 	for {
-		if batch = c.fill(batch); len(batch) == 0 {
+		if batch = c.refillBatch(batch); len(batch) == 0 {
 			return
 		}
 		err := c.flush(batch)
 		switch {
 		case err == nil:
-			if c.lastFlushShared = len(batch) > 1; c.lastFlushShared {
+			if c.lastFlushWasBatched = len(batch) > 1; c.lastFlushWasBatched {
 				<-time.After(flushPause)
 			}
 			task.Report(nil)
 			batch, delay = nil, minFlushBackoff
-		case temporary(err):
+		case isTemporary(err):
 			task.Report(err)
-			pause(batch, delay)
+			sleepBeforeRetry(batch, delay)
 			delay = task.Backoff.Next(delay)
 		default:
 			batch = c.flushEach(batch, err)
@@ -123,15 +123,15 @@ func (c *committer) flushAll() {
 	}
 }
 
-// temporary reports whether an error is temporary, so that the same commits may succeed later.
-func temporary(err error) bool {
+// isTemporary reports whether an error is temporary, so that the same commits may succeed later.
+func isTemporary(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	return ok && e.Code.Temporary()
 }
 
-// pause waits before the next attempt. It ends early if the batch has only one commit, and
+// sleepBeforeRetry waits before the next attempt. It ends early if the batch has only one commit, and
 // the caller of this commit no longer waits.
-func pause(batch []*commit, delay time.Duration) {
+func sleepBeforeRetry(batch []*commit, delay time.Duration) {
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	if len(batch) > 1 {
@@ -144,9 +144,9 @@ func pause(batch []*commit, delay time.Duration) {
 	}
 }
 
-// fill removes the commits whose callers no longer wait, and adds commits from the queue.
+// refillBatch removes the commits whose callers no longer wait, and adds commits from the queue.
 // If the batch is empty, the flushes end.
-func (c *committer) fill(batch []*commit) []*commit {
+func (c *committer) refillBatch(batch []*commit) []*commit {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var full []*commit
@@ -156,7 +156,7 @@ func (c *committer) fill(batch []*commit) []*commit {
 		}
 	}
 	n := 0
-	for ; n < len(c.queue) && len(full) < flushRows; n++ {
+	for ; n < len(c.queue) && len(full) < maxCommitsPerFlush; n++ {
 		if one := c.queue[n]; !one.isAbandoned() {
 			full = append(full, one)
 		}
@@ -186,7 +186,7 @@ func (c *committer) flushEach(batch []*commit, err error) (again []*commit) {
 		}
 		switch {
 		case err == nil:
-		case temporary(err):
+		case isTemporary(err):
 			again = append(again, one)
 		default:
 			one.err = err
@@ -212,12 +212,12 @@ func (c *committer) flush(batch []*commit) error {
 		switch v.Code {
 		case eventstore.Busy:
 			busy = append(busy, one)
-			one.pause = supervise.Backoff{Min: minBusyBackoff, Max: maxBusyBackoff}.Next(one.pause)
-			pause = min(pause, one.pause)
+			one.busyBackoff = supervise.Backoff{Min: minBusyBackoff, Max: maxBusyBackoff}.Next(one.busyBackoff)
+			pause = min(pause, one.busyBackoff)
 			continue
 		case "":
 		default:
-			one.err = one.refusal(v)
+			one.err = one.rejectionError(v)
 		}
 		close(one.done)
 	}
@@ -248,10 +248,10 @@ func (c *committer) execBatch(ctx context.Context, batch []*commit) ([]commitRes
 	lasts, epochs, leases, actors := make([]*int64, n), make([]*int64, n), make([]*int64, n), make([]*string, n)
 	generations, floors, readers := make([]*int64, n), make([]int64, n), make([]*int64, n)
 	for i, one := range batch {
-		generations[i], floors[i], readers[i] = nullIfZero(int64(one.generation)), int64(one.floor), nullIfZero(int64(one.reader))
+		generations[i], floors[i], readers[i] = nullIfZero(int64(one.generation)), int64(one.minCursorOffset), nullIfZero(int64(one.subscriptionID))
 		channels[i], points[i], partitions[i] = int32(one.channel), one.point, int16(one.partition)
 		epochs[i], leases[i], actors[i] = nullIfZero(int64(one.epoch)), nullIfZero(int64(one.lease)), nullIfZero(one.actor)
-		if one.lastOffset != renewOnly {
+		if one.lastOffset != renewOnlyOffset {
 			lasts[i] = new(int64(one.lastOffset))
 		}
 	}
@@ -267,8 +267,8 @@ func nullIfZero[T comparable](v T) *T {
 	return &v
 }
 
-// refusal returns the error for a refused commit.
-func (c *commit) refusal(v commitResult) error {
+// rejectionError returns the error for a refused commit.
+func (c *commit) rejectionError(v commitResult) error {
 	e := eventstore.NewError(v.Code, "%s", "")
 	resume := &eventstore.StreamPosition{Epoch: v.Epoch, Offset: v.Resume}
 	switch v.Code {
@@ -288,20 +288,20 @@ func (c *commit) refusal(v commitResult) error {
 			" lies before it: only a reset moves it back."
 		e.Resume = resume
 	case eventstore.PointMoved:
-		return pointMoved(c.point)
+		return pointMovedError(c.point)
 	case eventstore.PointTaken:
-		return pointTaken(c.point)
+		return pointTakenError(c.point)
 	default:
 		e.Code, e.Message = eventstore.Internal, "The point cannot be committed: "+string(v.Code)
 	}
 	return e
 }
 
-func pointMoved(point string) error {
+func pointMovedError(point string) error {
 	return eventstore.NewError(eventstore.PointMoved,
 		"Point %s was reset or changed: connect again to read from its offset.", point)
 }
 
-func pointTaken(point string) error {
+func pointTakenError(point string) error {
 	return eventstore.NewError(eventstore.PointTaken, "Another consumer reads with point %s now.", point)
 }

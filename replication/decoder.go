@@ -47,24 +47,24 @@ func newDecoder(plugin string) (decoder, error) {
 // row is a row of the log that has a stream offset. Its bytes are valid until decode
 // returns.
 type row struct {
-	channel     eventstore.ChannelID
-	offset      eventstore.Offset
-	position    eventstore.Position
-	at          time.Time
-	key         []byte
-	contentType []byte // empty means application/json
-	headers     []byte // empty means {}
-	payload     []byte
-	version     int64
-	causes      []eventstore.MessageID
-	origin      eventstore.MessageID // the original of a copy; 0 if the message is its own origin
-	copies      int                  // number of routed copies that this log row holds; -1 if it holds a published message
+	channel         eventstore.ChannelID
+	offset          eventstore.Offset
+	position        eventstore.Position
+	at              time.Time
+	key             []byte
+	contentType     []byte // empty means application/json
+	headers         []byte // empty means {}
+	payload         []byte
+	version         int64
+	causes          []eventstore.MessageID
+	origin          eventstore.MessageID // the original of a copy; 0 if the message is its own origin
+	routedCopyCount int                  // number of routed copies that this log row holds; -1 if it holds a published message
 }
 
 // sendTo copies the row's content and gives it to the receiver.
 func (r *row) sendTo(to receiver) {
-	if r.copies >= 0 {
-		to.Batch(r.channel, r.offset, r.copies)
+	if r.routedCopyCount >= 0 {
+		to.Batch(r.channel, r.offset, r.routedCopyCount)
 		return
 	}
 	m := &eventstore.StreamMessage{

@@ -13,10 +13,10 @@ import (
 // has this row, it has all earlier rows too. An older copy of the database or a promoted standby lacks the newest rows,
 // and reuses their offsets for other messages. Even the positions may be equal, but the timestamps differ.
 type deliveredRow struct {
-	offset   eventstore.Offset   // the message's offset
-	row      eventstore.Offset   // the offset of the row's first message
-	position eventstore.Position // the row's log position; 0 if subscribers have received nothing yet
-	at       time.Time
+	offset         eventstore.Offset   // the message's offset
+	rowStartOffset eventstore.Offset   // the offset of the row's first message
+	position       eventstore.Position // the row's log position; 0 if subscribers have received nothing yet
+	at             time.Time
 }
 
 // deliveredRowOf identifies the log row of a message, for detecting lost commits. It returns the zero mark for a copy, which
@@ -56,9 +56,9 @@ func (r *ring) lastDeliveredRow() deliveredRow {
 	return r.lastDelivered
 }
 
-// lostDelivered reports whether the last delivered row has been replaced by another in the log. A commit that is not visible
+// lostDeliveredRow reports whether the last delivered row has been replaced by another in the log. A commit that is not visible
 // yet does not count.
-func (s *streamState) lostDelivered(m deliveredRow) bool {
+func (s *streamState) lostDeliveredRow(m deliveredRow) bool {
 	return m.position != 0 && !s.deleted && !s.hasDeliveredRow && m.offset >= s.first && m.offset < s.end
 }
 
@@ -67,13 +67,13 @@ func (s *streamState) hasAllDelivered(m deliveredRow) bool {
 	return m.position == 0 || s.hasDeliveredRow
 }
 
-// failReplaced fails a stream's ring buffer, and so its subscriptions, after the database has lost its messages and reused
+// failDivergedRing fails a stream's ring buffer, and so its subscriptions, after the database has lost its messages and reused
 // their offsets.
-func (h *Hub) failReplaced(ctx context.Context, r *ring, s streamState, m deliveredRow) {
-	at := h.firstReplaced(ctx, r, s, m)
+func (h *Hub) failDivergedRing(ctx context.Context, r *ring, s streamState, m deliveredRow) {
+	at := h.firstDivergedOffset(ctx, r, s, m)
 	h.config.Logger.Error("a stream has lost committed messages, and other messages have their offsets: its subscriptions end",
 		"stream", s.name, "from", at, "known", m.offset, "end", s.end)
-	h.forget(r)
+	h.removeRing(r)
 	e := eventstore.NewError(eventstore.OffsetAhead,
 		"The database has lost committed messages of the stream %q, and has other messages at their offsets, from %d on or earlier: a standby "+
 			"without them was promoted, or an earlier copy was restored. Read again from there, and check what happened to the lost messages.", s.name, at)
@@ -81,8 +81,8 @@ func (h *Hub) failReplaced(ctx context.Context, r *ring, s streamState, m delive
 	r.fail(e)
 }
 
-// firstReplaced returns the first offset at which the ring buffer and the log differ, as far as it can read the log.
-func (h *Hub) firstReplaced(ctx context.Context, r *ring, s streamState, m deliveredRow) eventstore.Offset {
+// firstDivergedOffset returns the first offset at which the ring buffer and the log differ, as far as it can read the log.
+func (h *Hub) firstDivergedOffset(ctx context.Context, r *ring, s streamState, m deliveredRow) eventstore.Offset {
 	held := r.bufferedMessages()
 	if len(held) == 0 {
 		return m.offset
@@ -90,7 +90,7 @@ func (h *Hub) firstReplaced(ctx context.Context, r *ring, s streamState, m deliv
 	c := streamlog.Cursor{Channel: r.channel, Next: max(held[0].Offset, s.first)}
 	below := min(held[len(held)-1].Offset+1, s.end)
 	for c.Next < below {
-		p, err := readPage(ctx, h.config.Pool, &c, below, pageBytes)
+		p, err := readPage(ctx, h.config.Pool, &c, below, maxPageBytes)
 		if err != nil || len(p.Messages) == 0 {
 			return min(c.Next, m.offset)
 		}
@@ -109,7 +109,7 @@ func (r *ring) bufferedMessages() []*eventstore.StreamMessage {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	var held []*eventstore.StreamMessage
-	for o := r.base; o < r.ready; o++ {
+	for o := r.base; o < r.readableEnd; o++ {
 		held = append(held, *r.slot(o))
 	}
 	return held

@@ -12,7 +12,7 @@ import (
 func pointStatements() []string {
 	return []string{
 		declarePointSQL, findStreamSQL, resetPointSQL, pausePointSQL, deletePointSQL, commitPointsSQL,
-		joinPointSQL, takeCursorsSQL, releaseCursorsSQL, readCursorsSQL, heartbeatSQL, stillIdleSQL,
+		joinPointSQL, acquirePartitionsSQL, releasePartitionsSQL, readCursorsSQL, heartbeatSQL, idleLeaseTimeLeftSQL,
 	}
 }
 
@@ -43,7 +43,7 @@ func (m Member) By(leases map[int]eventstore.Position) Member { return Member{m.
 func (m Member) Joined() eventstore.Position { return m.memberNumber }
 
 // Resumed reports whether the point existed before.
-func (m Member) Resumed() bool { return m.resumed }
+func (m Member) Resumed() bool { return m.pointExisted }
 
 // Epoch returns the epoch of the stream.
 func (m Member) Epoch() eventstore.Position { return m.epoch }
@@ -61,7 +61,7 @@ func (m Member) Next() (map[int]eventstore.Offset, error) {
 		next[p], m.by[p] = l.next, l.id
 	}
 	if err == nil {
-		m.setReading(held)
+		m.setLeasesInUse(held)
 	}
 	return next, err
 }
@@ -75,8 +75,8 @@ func (m Member) Leases() map[int]eventstore.Position {
 // Held returns the leases from the last call of Next.
 func (m Member) Held() map[int]eventstore.Position { return maps.Clone(m.by) }
 
-// IsAlive exports isAlive.
-func (m Member) IsAlive() bool { return m.isAlive() }
+// IsAlive exports hasFreshLeases.
+func (m Member) IsAlive() bool { return m.hasFreshLeases() }
 
 // Changed exports changed.
 func (m Member) Changed() <-chan struct{} { return m.changed() }
@@ -134,10 +134,10 @@ func (s *Subscription) Crash() {
 }
 
 // Paused reports whether the subscription knows that its point is paused.
-func Paused(s *Subscription) bool { return s.member.pausedFor() != "" }
+func Paused(s *Subscription) bool { return s.member.currentPauseReason() != "" }
 
 // Tend runs one iteration of Run's maintenance loop.
 func (p *Points) Tend(ctx context.Context) error { return p.maintainLeases(ctx, true) }
 
-// ServeWaiters exports serveWaiters.
-func (p *Points) ServeWaiters(ctx context.Context) { p.serveWaiters(ctx) }
+// ServeWaiters exports flushForWaitersLoop.
+func (p *Points) ServeWaiters(ctx context.Context) { p.flushForWaitersLoop(ctx) }

@@ -11,7 +11,7 @@ import (
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
-	return append(pointStatements(), alignPointSQL, announceWaitSQL, waitsSQL, publicationStateSQL, makePublicationSQL, blockingTransactionSQL, awaitsStandbySQL, findStartSQL, appendLockHeldSQL, streamStatesSQL, erasedSQL)
+	return append(pointStatements(), alignPointSQL, announceWaitSQL, pointWaitCountSQL, publicationStateSQL, makePublicationSQL, blockingTransactionSQL, syncStandbyNamesSQL, findStartSQL, appendLockHeldSQL, streamStatesSQL, lastInvalidationsSQL)
 }
 
 // ReadPages reads a stream from the table, and returns the number of pages.

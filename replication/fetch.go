@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	pageBytes    = 4 << 20
+	maxPageBytes = 4 << 20
 	minPageBytes = 64 << 10 // minimum page size in bytes, even under memory pressure
 )
 
@@ -26,11 +26,11 @@ type pageResult struct {
 	err        error
 }
 
-// read starts reading a page that ends before an offset, unless a read is running.
-func (s *Subscription) read(below eventstore.Offset) {
-	if !s.reading {
-		s.reading = true
-		s.start(s.cursor, below)
+// ensurePageRead starts reading a page that ends before an offset, unless a read is running.
+func (s *Subscription) ensurePageRead(below eventstore.Offset) {
+	if !s.pageReadRunning {
+		s.pageReadRunning = true
+		s.startPageRead(s.cursor, below)
 	}
 }
 
@@ -41,35 +41,35 @@ func (s *Subscription) advancePage() error {
 		return nil
 	}
 	s.mu.Lock()
-	s.release(s.size)
-	s.size = 0
-	result := s.result
-	s.result = nil
+	s.releasePageBytes(s.currentPageBytes)
+	s.currentPageBytes = 0
+	result := s.prefetchedPage
+	s.prefetchedPage = nil
 	next := s.next
 	s.mu.Unlock()
 	if result == nil {
 		return nil
 	}
-	s.reading = false
+	s.pageReadRunning = false
 	if result.err != nil {
 		return result.err
 	}
-	s.page, s.size, s.cursor = result.page.Messages, result.page.Bytes, result.cursor
+	s.page, s.currentPageBytes, s.cursor = result.page.Messages, result.page.Bytes, result.cursor
 	if s.page[0].Offset != next { // the subscription has moved since the read began
 		s.page, s.cursor = nil, streamlog.Cursor{Channel: s.stream.channel, Next: next}
 		return nil
 	}
-	s.ring.apply(func() { s.ring.recordDelivered(deliveredRowOfPage(result.page), result.generation) })
-	if base := s.ring.span().base; s.cursor.Next < base && s.hub.pageLimit() == pageBytes {
-		s.read(base)
+	s.ring.updateAndWake(func() { s.ring.recordDelivered(deliveredRowOfPage(result.page), result.generation) })
+	if base := s.ring.bounds().base; s.cursor.Next < base && s.hub.pageLimit() == maxPageBytes {
+		s.ensurePageRead(base)
 	}
 	return nil
 }
 
-// release subtracts the bytes of a page that the subscription no longer holds. The caller holds mu.
-func (s *Subscription) release(bytes int) {
+// releasePageBytes subtracts the bytes of a page that the subscription no longer holds. The caller holds mu.
+func (s *Subscription) releasePageBytes(bytes int) {
 	if !s.closeCalled {
-		s.chargedBytes -= bytes
+		s.heldPageBytes -= bytes
 		s.hub.pagesBytes.Add(-int64(bytes))
 	}
 }
@@ -78,12 +78,12 @@ func (s *Subscription) release(bytes int) {
 // pages.
 func (h *Hub) pageLimit() int {
 	left := (h.config.PagesBytes - int(h.pagesBytes.Load())) / 4
-	return max(minPageBytes, min(left, pageBytes))
+	return max(minPageBytes, min(left, maxPageBytes))
 }
 
-// fetch reads a page. It retries until the database responds and the rows are visible.
-func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below eventstore.Offset) {
-	defer s.hub.reads.end()
+// readPageWithRetry reads a page. It retries until the database responds and the rows are visible.
+func (s *Subscription) readPageWithRetry(ctx context.Context, c streamlog.Cursor, below eventstore.Offset) {
+	defer s.hub.pageReads.end()
 	var pause time.Duration
 	for ctx.Err() == nil {
 		generation, _ := s.hub.tailState()
@@ -97,7 +97,7 @@ func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below even
 			return
 		case err == nil:
 			pause = visibilityBackoff.Next(pause)
-		case transient(err):
+		case isRetryableReadError(err):
 			pause = retryBackoff.Next(pause)
 			s.hub.config.Logger.Debug("read for a subscriber", "stream", s.stream.name, "error", err)
 		default:
@@ -108,8 +108,8 @@ func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below even
 	}
 }
 
-// transient reports whether the same read may succeed later.
-func transient(err error) bool {
+// isRetryableReadError reports whether the same read may succeed later.
+func isRetryableReadError(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
 	return ok && e.RetryAfter > 0
 }
@@ -119,9 +119,9 @@ func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below 
 	select {
 	case <-ctx.Done():
 		return streamlog.Page{}, ctx.Err()
-	case s.hub.readers <- struct{}{}:
+	case s.hub.pageReadSemaphore <- struct{}{}:
 	}
-	defer func() { <-s.hub.readers }()
+	defer func() { <-s.hub.pageReadSemaphore }()
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	from := c.Next
@@ -138,7 +138,7 @@ func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below 
 		first = &state.first
 	}
 	if *first > from {
-		return streamlog.Page{}, offsetGone(s.stream.name, from, s.positionAt(*first))
+		return streamlog.Page{}, offsetGoneError(s.stream.name, from, s.positionAt(*first))
 	}
 	return p, nil
 }
@@ -157,22 +157,22 @@ func readPage(ctx context.Context, pool *pgxpool.Pool, c *streamlog.Cursor, belo
 func (s *Subscription) receivePage(result *pageResult) {
 	s.mu.Lock()
 	if !s.closeCalled {
-		s.result = result
-		s.chargedBytes += result.page.Bytes
+		s.prefetchedPage = result
+		s.heldPageBytes += result.page.Bytes
 		s.hub.pagesBytes.Add(int64(result.page.Bytes))
 	}
 	s.mu.Unlock()
 	signal(s.pageArrived)
 }
 
-// reads counts the running reads, and refuses new ones after stop.
-type reads struct {
+// pageReadGroup counts the running reads, and refuses new ones after stop.
+type pageReadGroup struct {
 	mu      sync.Mutex
 	stopped bool
 	group   sync.WaitGroup
 }
 
-func (r *reads) begin() bool {
+func (r *pageReadGroup) begin() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.stopped {
@@ -181,10 +181,10 @@ func (r *reads) begin() bool {
 	return !r.stopped
 }
 
-func (r *reads) end() { r.group.Done() }
+func (r *pageReadGroup) end() { r.group.Done() }
 
 // stop waits until all reads have ended.
-func (r *reads) stop() {
+func (r *pageReadGroup) stop() {
 	r.mu.Lock()
 	r.stopped = true
 	r.mu.Unlock()

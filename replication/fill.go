@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// watchInterval is how often the hub polls the database for its subscribed streams: whether they still exist, and
+	// streamPollInterval is how often the hub polls the database for its subscribed streams: whether they still exist, and
 	// their first and end offsets.
-	watchInterval = time.Second
+	streamPollInterval = time.Second
 )
 
 var (
@@ -30,7 +30,7 @@ func (h *Hub) Poke(channels ...eventstore.ChannelID) {
 		switch {
 		case id == eventstore.AnyChannel:
 			h.fullPollRequested, some = true, true
-		case h.rings[id] != nil && !h.live:
+		case h.rings[id] != nil && !h.tailLive:
 			h.pollRequested[id], some = true, true
 		}
 	}
@@ -60,10 +60,10 @@ func signal(c chan struct{}) {
 	}
 }
 
-// watch polls the streams' state every second (or at the notifier's interval), and after each Poke.
-func (h *Hub) watch(ctx context.Context) error {
+// pollStreamsLoop polls the streams' state every second (or at the notifier's interval), and after each Poke.
+func (h *Hub) pollStreamsLoop(ctx context.Context) error {
 	for last := time.Now(); ; {
-		every := watchInterval
+		every := streamPollInterval
 		if _, live := h.tailState(); !live && h.config.Notifier != nil {
 			every = h.config.Notifier.LookEvery()
 		}
@@ -78,7 +78,7 @@ func (h *Hub) watch(ctx context.Context) error {
 			last = time.Now()
 		}
 		asking, cancel := context.WithTimeout(ctx, pollTimeout)
-		err := h.pollStreams(asking, h.streamsToPoll(all, all && every == watchInterval && !h.scan.Due(asking, h.config.Pool, h.ringCount())))
+		err := h.pollStreams(asking, h.streamsToPoll(all, all && every == streamPollInterval && !h.fullPollSchedule.Due(asking, h.config.Pool, h.ringCount())))
 		cancel()
 		if err != nil && ctx.Err() == nil {
 			h.config.Logger.Debug("look where streams end", "error", err) // the next poll retries
@@ -127,10 +127,10 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 	}
 	states, err := streamStates(ctx, h.config.Pool, channels, marks)
 	if err == nil {
-		err = h.forgetErased(ctx)
+		err = h.evictStaleMessages(ctx)
 	}
 	if err != nil {
-		h.newGeneration()
+		h.invalidateRings()
 		return err
 	}
 	byChannel := make(map[eventstore.ChannelID]streamState, len(states))
@@ -148,8 +148,8 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 			}
 			continue
 		}
-		if s.lostDelivered(m) {
-			h.failReplaced(ctx, r, s, m)
+		if s.lostDeliveredRow(m) {
+			h.failDivergedRing(ctx, r, s, m)
 			continue
 		}
 		h.applyState(r, s, m, generation, live)
@@ -165,28 +165,28 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 	return nil
 }
 
-// erasedSQL returns the positions of the latest message.erased and stream.indexed events, which invalidate cached
+// lastInvalidationsSQL returns the positions of the latest message.erased and stream.indexed events, which invalidate cached
 // messages. Both operations are serialized, so a new event always raises the result. Closed log partitions are not
 // searched; to be safe, closing one raises the results as if it contained such events.
-const erasedSQL = `-- replication.erased
+const lastInvalidationsSQL = `-- replication.erased
 select (select greatest(max(e.position), $1, leat_core.active_from() - 1) from leat_core.active_events() e
         where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data) and e.position > $1),
        (select greatest(max(e.position), $2, leat_core.active_from() - 1) from leat_core.active_events() e
         where e.kind = 'stream.indexed' and leat_core.is_rare(e.kind, e.data) and e.position > $2)`
 
-// forgetErased empties the ring buffers after an erasure or after messages were assigned versions, because the cached
+// evictStaleMessages empties the ring buffers after an erasure or after messages were assigned versions, because the cached
 // messages may be stale. Subscriptions then read the log table until new messages arrive.
-func (h *Hub) forgetErased(ctx context.Context) error {
+func (h *Hub) evictStaleMessages(ctx context.Context) error {
 	var erased, indexed eventstore.Position
-	if err := h.config.Pool.QueryRow(ctx, erasedSQL, h.erased, h.indexed).Scan(&erased, &indexed); err != nil || erased == h.erased && indexed == h.indexed {
+	if err := h.config.Pool.QueryRow(ctx, lastInvalidationsSQL, h.lastErasedEvent, h.lastIndexedEvent).Scan(&erased, &indexed); err != nil || erased == h.lastErasedEvent && indexed == h.lastIndexedEvent {
 		return err
 	}
-	h.erased, h.indexed = erased, indexed
+	h.lastErasedEvent, h.lastIndexedEvent = erased, indexed
 	h.mu.Lock()
 	rings := h.allRings()
 	h.mu.Unlock()
 	for _, r := range rings {
-		r.apply(func() { r.evict(r.end) })
+		r.updateAndWake(func() { r.evict(r.end) })
 	}
 	return nil
 }
@@ -194,9 +194,9 @@ func (h *Hub) forgetErased(ctx context.Context) error {
 // pollTimeout is the timeout of a poll, because a connection can die silently.
 const pollTimeout = 5 * time.Second
 
-// newGeneration makes all ring buffers revalidate after a database failure. The next response may come from another
+// invalidateRings makes all ring buffers revalidate after a database failure. The next response may come from another
 // server, or from an older copy.
-func (h *Hub) newGeneration() {
+func (h *Hub) invalidateRings() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.generation++
@@ -211,12 +211,12 @@ func (h *Hub) ringOf(channel eventstore.ChannelID) *ring {
 func (h *Hub) tailState() (generation int, live bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.generation, h.live
+	return h.generation, h.tailLive
 }
 
-// sync makes sure that the stream's end offset has been queried for a ring buffer since the WAL tail last started or
+// syncRing makes sure that the stream's end offset has been queried for a ring buffer since the WAL tail last started or
 // stopped, or a poll failed.
-func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
+func (h *Hub) syncRing(ctx context.Context, r *ring, name string) error {
 	generation, live := h.tailState()
 	if r.isSynced(generation) {
 		return nil
@@ -232,8 +232,8 @@ func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
 		}
 		return r.endError()
 	}
-	if state.lostDelivered(of) {
-		h.failReplaced(ctx, r, state, of)
+	if state.lostDeliveredRow(of) {
+		h.failDivergedRing(ctx, r, state, of)
 		return r.endError()
 	}
 	h.applyState(r, state, of, generation, live)
@@ -249,9 +249,9 @@ func (h *Hub) applyState(r *ring, s streamState, m deliveredRow, generation int,
 		r.fail(err)
 		return
 	}
-	r.apply(func() {
-		r.first = max(r.first, s.first)
-		r.closed, r.final = s.closed, s.end
+	r.updateAndWake(func() {
+		r.streamFirstOffset = max(r.streamFirstOffset, s.first)
+		r.streamClosed, r.closedAtOffset = s.closed, s.end
 		late := r.lagging && r.end < s.end
 		r.lagging = r.end < s.end
 		if !live || r.syncedGeneration < generation || late {
@@ -262,19 +262,19 @@ func (h *Hub) applyState(r *ring, s streamState, m deliveredRow, generation int,
 		}
 	})
 	if r.hasHoles() {
-		h.schedule(r)
+		h.scheduleFill(r)
 	}
 }
 
-// schedule queues a ring buffer for the workers that load its missing messages.
-func (h *Hub) schedule(r *ring) {
+// scheduleFill queues a ring buffer for the workers that load its missing messages.
+func (h *Hub) scheduleFill(r *ring) {
 	h.mu.Lock()
-	if !r.queued {
-		r.queued = true
-		h.queue = append(h.queue, r)
+	if !r.fillQueued {
+		r.fillQueued = true
+		h.fillQueue = append(h.fillQueue, r)
 	}
 	h.mu.Unlock()
-	signal(h.fills)
+	signal(h.wakeFillWorker)
 }
 
 // fillRings is a worker that loads the missing messages of queued ring buffers.
@@ -283,13 +283,13 @@ func (h *Hub) fillRings(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-h.fills:
+		case <-h.wakeFillWorker:
 		}
 		if r := h.nextRingToFill(); r != nil {
-			if pause := h.fill(ctx, r); pause > 0 {
-				time.AfterFunc(pause, func() { h.release(r) })
+			if pause := h.fillFirstHole(ctx, r); pause > 0 {
+				time.AfterFunc(pause, func() { h.finishFill(r) })
 			} else {
-				h.release(r)
+				h.finishFill(r)
 			}
 		}
 	}
@@ -299,30 +299,30 @@ func (h *Hub) fillRings(ctx context.Context) error {
 func (h *Hub) nextRingToFill() *ring {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.queue) == 0 {
+	if len(h.fillQueue) == 0 {
 		return nil
 	}
-	r := h.queue[0]
-	h.queue = h.queue[1:]
-	if len(h.queue) > 0 {
-		signal(h.fills) // wake another worker
+	r := h.fillQueue[0]
+	h.fillQueue = h.fillQueue[1:]
+	if len(h.fillQueue) > 0 {
+		signal(h.wakeFillWorker) // wake another worker
 	}
 	return r
 }
 
-// release requeues a ring buffer if it still has messages to load.
-func (h *Hub) release(r *ring) {
+// finishFill requeues a ring buffer if it still has messages to load.
+func (h *Hub) finishFill(r *ring) {
 	h.mu.Lock()
-	r.queued = false
+	r.fillQueued = false
 	h.mu.Unlock()
 	if r.hasHoles() {
-		h.schedule(r)
+		h.scheduleFill(r)
 	}
 }
 
-// fill reads one page of a ring's missing messages. It returns the pause before the next
+// fillFirstHole reads one page of a ring's missing messages. It returns the pause before the next
 // page.
-func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
+func (h *Hub) fillFirstHole(ctx context.Context, r *ring) (pause time.Duration) {
 	from, to, before := r.firstHole()
 	if from == to {
 		return 0
@@ -332,27 +332,27 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 	reading, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	generation, _ := h.tailState()
-	if err := h.sync(reading, r, ""); err != nil || !r.isSynced(generation) {
-		r.backoff = retryBackoff.Next(r.backoff)
-		return r.backoff
+	if err := h.syncRing(reading, r, ""); err != nil || !r.isSynced(generation) {
+		r.fillBackoff = retryBackoff.Next(r.fillBackoff)
+		return r.fillBackoff
 	}
-	p, err := readPage(reading, h.config.Pool, &c, to, pageBytes)
+	p, err := readPage(reading, h.config.Pool, &c, to, maxPageBytes)
 	switch {
 	case err != nil:
 		if ctx.Err() == nil {
 			h.config.Logger.Warn("read the messages that a stream's subscribers wait for", "channel", r.channel, "error", err)
 		}
-		r.backoff = retryBackoff.Next(r.backoff)
+		r.fillBackoff = retryBackoff.Next(r.fillBackoff)
 	case len(p.Messages) == 0:
-		r.backoff = visibilityBackoff.Next(r.backoff)
+		r.fillBackoff = visibilityBackoff.Next(r.fillBackoff)
 	default:
-		r.backoff = 0
-		r.apply(func() {
+		r.fillBackoff = 0
+		r.updateAndWake(func() {
 			r.put(p.Messages)
 			r.recordDelivered(deliveredRowOfPage(p), generation)
 		})
 	}
-	return r.backoff
+	return r.fillBackoff
 }
 
 // readTimeout is the timeout for reading a page.

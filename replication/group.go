@@ -42,14 +42,14 @@ func (p *Points) Run(ctx context.Context) error {
 	task := supervise.Task{Name: "point leases", Logger: p.logger}
 	var waiters sync.WaitGroup
 	defer waiters.Wait()
-	waiters.Go(func() { p.serveWaiters(ctx) })
+	waiters.Go(func() { p.flushForWaitersLoop(ctx) })
 	ticker := time.NewTicker(maintenanceInterval)
 	defer ticker.Stop()
 	for {
 		move := false
 		select {
 		case <-ctx.Done():
-			return p.releaseAll(ctx)
+			return p.releaseLeavingMembers(ctx)
 		case <-ticker.C:
 			move = true
 		case <-p.wake:
@@ -61,11 +61,11 @@ func (p *Points) Run(ctx context.Context) error {
 	}
 }
 
-// releaseAll gives up the partitions of members that have left.
-func (p *Points) releaseAll(ctx context.Context) error {
+// releaseLeavingMembers gives up the partitions of members that have left.
+func (p *Points) releaseLeavingMembers(ctx context.Context) error {
 	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	for _, gone := p.readers(); len(gone) > 0; _, gone = p.readers() {
+	for _, gone := p.activeAndLeavingMembers(); len(gone) > 0; _, gone = p.activeAndLeavingMembers() {
 		if err := p.maintainLeases(leaving, false); err != nil {
 			p.logger.Warn("release replication points at the end: other brokers get them in a few seconds", "error", err)
 			return nil
@@ -86,9 +86,9 @@ func (p *Points) wakeUp() {
 	}
 }
 
-// readers returns the members that have not ended, and the members that have left but still
+// activeAndLeavingMembers returns the members that have not ended, and the members that have left but still
 // have partitions.
-func (p *Points) readers() (members, leaving []*membership) {
+func (p *Points) activeAndLeavingMembers() (members, leaving []*membership) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for m := range p.members {
@@ -107,22 +107,22 @@ func (p *Points) readers() (members, leaving []*membership) {
 func (p *Points) maintainLeases(ctx context.Context, move bool) error {
 	tending, cancel := context.WithTimeout(ctx, maintenanceTimeout)
 	defer cancel()
-	members, leaving := p.readers()
-	beaten, renewed, released := p.heartbeat(tending, members), p.renew(tending, members, leaving, move), leaving
+	members, leaving := p.activeAndLeavingMembers()
+	beaten, renewed, released := p.heartbeat(tending, members), p.renewLeases(tending, members, leaving, move), leaving
 	if renewed != nil {
 		released = nil // departed members keep their leases until their final commits are stored
 	}
-	err := errors.Join(beaten, renewed, p.release(tending, members, released))
+	err := errors.Join(beaten, renewed, p.releasePartitions(tending, members, released))
 	if err != nil || !move || len(leaving) > 0 {
-		p.scan.Reset()
-	} else if p.stillIdle(tending, members) {
+		p.fullPollSchedule.Reset()
+	} else if p.extendLeasesIfIdle(tending, members) {
 		return nil
 	}
 	return errors.Join(err, p.refreshMembers(tending, members, leaving))
 }
 
-// renew renews the leases that are too close to expiry for the shared heartbeat, and advances cursors.
-func (p *Points) renew(ctx context.Context, members, leaving []*membership, move bool) error {
+// renewLeases renews the leases that are too close to expiry for the shared heartbeat, and advances cursors.
+func (p *Points) renewLeases(ctx context.Context, members, leaving []*membership, move bool) error {
 	var due []*commit
 	for _, m := range members {
 		due = append(due, m.dueCommits(move)...)
@@ -135,9 +135,9 @@ func (p *Points) renew(ctx context.Context, members, leaving []*membership, move
 	if len(due) == 0 {
 		return nil
 	}
-	p.scan.Reset()
+	p.fullPollSchedule.Reset()
 	_, err := p.commits.store(ctx, due) // the next poll picks up the result
-	if err == nil || temporary(err) {
+	if err == nil || isTemporary(err) {
 		return err
 	}
 	for _, one := range due { // one invalid renewal must not cost the other members their leases
@@ -219,7 +219,7 @@ func (p *Points) refreshMembers(ctx context.Context, members, leaving []*members
 		cursors[row.Item] = append(cursors[row.Item], row)
 	}
 	for _, m := range leaving {
-		p.forget(m, cursors[items[point{m.channel, m.point}]])
+		p.removeIfReleased(m, cursors[items[point{m.channel, m.point}]])
 	}
 	for _, m := range members {
 		if wanted := m.applyCursors(asked, cursors[items[point{m.channel, m.point}]]); len(wanted) > 0 {
@@ -231,8 +231,8 @@ func (p *Points) refreshMembers(ctx context.Context, members, leaving []*members
 	return err
 }
 
-// forget removes a member that has left and has no partitions any more.
-func (p *Points) forget(m *membership, cursors []cursorState) {
+// removeIfReleased removes a member that has left and has no partitions any more.
+func (p *Points) removeIfReleased(m *membership, cursors []cursorState) {
 	for _, c := range cursors {
 		if c.Owner == m.memberNumber || c.Successor == m.memberNumber {
 			return

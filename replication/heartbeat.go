@@ -49,7 +49,7 @@ func (p *Points) heartbeat(ctx context.Context, members []*membership) error {
 			if left := time.Until(l.until); left < leaseMargin || left >= renewThreshold {
 				continue
 			}
-			if due = true; !l.idle {
+			if due = true; !l.renewedByHeartbeat {
 				channels, points = append(channels, int32(m.channel)), append(points, m.point)
 				partitions, leases = append(partitions, int16(partition)), append(leases, int64(l.id))
 			}

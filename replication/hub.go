@@ -58,20 +58,20 @@ func (c HubConfig) withDefaults() HubConfig {
 // count as Readers.
 const fillWorkers = 2
 
-// stagedBytes is how many bytes of messages the hub buffers from the WAL tail before it flushes them without being
+// maxStagedBytes is how many bytes of messages the hub buffers from the WAL tail before it flushes them without being
 // asked.
-const stagedBytes = 1 << 20
+const maxStagedBytes = 1 << 20
 
 // Hub fans out the messages of streams to all subscriptions of the broker. It is the Sink of a WAL tail, from which it
 // takes each committed message once. Without a tail, it polls the log table every second, and after each Poke.
 type Hub struct {
-	config     HubConfig
-	readers    chan struct{} // semaphore for subscriptions that read the log table
-	pollNow    chan struct{} // triggers a poll of the database
-	fills      chan struct{} // wakes a worker that loads missing messages into rings
-	reads      reads
-	newContext func() (context.Context, context.CancelFunc) // returns a context that ends with the hub
-	halt       context.CancelFunc
+	config            HubConfig
+	pageReadSemaphore chan struct{} // semaphore for subscriptions that read the log table
+	pollNow           chan struct{} // triggers a poll of the database
+	wakeFillWorker    chan struct{} // wakes a worker that loads missing messages into rings
+	pageReads         pageReadGroup
+	newContext        func() (context.Context, context.CancelFunc) // returns a context that ends with the hub
+	cancelPageReads   context.CancelFunc
 
 	ringsBytes atomic.Int64
 	pagesBytes atomic.Int64
@@ -80,20 +80,20 @@ type Hub struct {
 	mu                sync.Mutex
 	rings             map[eventstore.ChannelID]*ring
 	endOffsets        map[eventstore.ChannelID]eventstore.Offset // end offsets of unsubscribed streams, as seen in the WAL
-	deliveries        map[eventstore.ChannelID]*atomic.Int64     // delivered, by stream; an entry outlives its ring
+	deliveredByStream map[eventstore.ChannelID]*atomic.Int64     // delivered, by stream; an entry outlives its ring
 	generation        int                                        // incremented when the tail starts or stops, or a poll fails
-	live              bool
+	tailLive          bool
 	pollRequested     map[eventstore.ChannelID]bool
 	fullPollRequested bool
-	queue             []*ring // rings that wait for their missing messages to be loaded
+	fillQueue         []*ring // rings that wait for their missing messages to be loaded
 	stopped           bool
 
-	erased  eventstore.Position // last message.erased event seen; only watch uses it
-	indexed eventstore.Position // last stream.indexed event seen; only watch uses it
-	scan    quiet.Scan          // decides when to poll all streams; only watch uses it
+	lastErasedEvent  eventstore.Position // last message.erased event seen; only watch uses it
+	lastIndexedEvent eventstore.Position // last stream.indexed event seen; only watch uses it
+	fullPollSchedule quiet.Scan          // decides when to poll all streams; only watch uses it
 
 	// Only the tail's goroutine uses these fields.
-	dirty       []*ring
+	dirtyRings  []*ring
 	bytesStaged int // size of the staged messages in bytes
 	flushes     int64
 }
@@ -103,17 +103,17 @@ func NewHub(config HubConfig) *Hub {
 	config = config.withDefaults()
 	base, halt := context.WithCancel(context.Background())
 	h := &Hub{
-		newContext:    func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
-		halt:          halt,
-		config:        config,
-		readers:       make(chan struct{}, config.Readers),
-		pollNow:       make(chan struct{}, 1),
-		fills:         make(chan struct{}, 1),
-		rings:         map[eventstore.ChannelID]*ring{},
-		endOffsets:    map[eventstore.ChannelID]eventstore.Offset{},
-		pollRequested: map[eventstore.ChannelID]bool{},
+		newContext:        func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
+		cancelPageReads:   halt,
+		config:            config,
+		pageReadSemaphore: make(chan struct{}, config.Readers),
+		pollNow:           make(chan struct{}, 1),
+		wakeFillWorker:    make(chan struct{}, 1),
+		rings:             map[eventstore.ChannelID]*ring{},
+		endOffsets:        map[eventstore.ChannelID]eventstore.Offset{},
+		pollRequested:     map[eventstore.ChannelID]bool{},
 
-		deliveries: map[eventstore.ChannelID]*atomic.Int64{},
+		deliveredByStream: map[eventstore.ChannelID]*atomic.Int64{},
 	}
 	if config.Notifier != nil {
 		config.Notifier.Subscribe(h.Poke)
@@ -124,13 +124,13 @@ func NewHub(config HubConfig) *Hub {
 // Run keeps the rings up to date until ctx ends. Then it ends all subscriptions.
 func (h *Hub) Run(ctx context.Context) error {
 	var group errgroup.Group
-	group.Go(func() error { return h.watch(ctx) })
+	group.Go(func() error { return h.pollStreamsLoop(ctx) })
 	for range fillWorkers {
 		group.Go(func() error { return h.fillRings(ctx) })
 	}
 	err := group.Wait()
 	h.Stop()
-	h.reads.stop()
+	h.pageReads.stop()
 	return err
 }
 
@@ -141,12 +141,12 @@ func (h *Hub) Stop() {
 	rings := h.allRings()
 	h.mu.Unlock()
 	for _, r := range rings {
-		r.fail(shuttingDown())
+		r.fail(shuttingDownError())
 	}
-	h.halt()
+	h.cancelPageReads()
 }
 
-func shuttingDown() *eventstore.Error {
+func shuttingDownError() *eventstore.Error {
 	return eventstore.NewError(eventstore.ShuttingDown, "The broker is stopping.")
 }
 
@@ -160,16 +160,16 @@ func (h *Hub) allRings() []*ring {
 }
 
 // Live implements Sink.
-func (h *Hub) Live() { h.tailChanged(true) }
+func (h *Hub) Live() { h.setTailLive(true) }
 
 // Interrupted implements Sink.
-func (h *Hub) Interrupted() { h.tailChanged(false) }
+func (h *Hub) Interrupted() { h.setTailLive(false) }
 
-// tailChanged starts a new generation when the WAL tail starts or stops. In each generation, the hub queries the end offsets
+// setTailLive starts a new generation when the WAL tail starts or stops. In each generation, the hub queries the end offsets
 // of its streams again.
-func (h *Hub) tailChanged(live bool) {
+func (h *Hub) setTailLive(live bool) {
 	h.mu.Lock()
-	h.live = live
+	h.tailLive = live
 	if !live {
 		clear(h.endOffsets) // the next tail may read a restored database
 	}
@@ -183,8 +183,8 @@ func (h *Hub) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
 	return h.ringOrRecordEnd(channel, end) != nil
 }
 
-// maxEnds limits the number of unsubscribed streams whose end offsets the hub remembers.
-const maxEnds = 10_000
+// maxCachedEndOffsets limits the number of unsubscribed streams whose end offsets the hub remembers.
+const maxCachedEndOffsets = 10_000
 
 // ringOrRecordEnd returns a stream's ring buffer. If the stream has no subscriptions, it only records the end offset.
 func (h *Hub) ringOrRecordEnd(channel eventstore.ChannelID, end eventstore.Offset) *ring {
@@ -192,7 +192,7 @@ func (h *Hub) ringOrRecordEnd(channel eventstore.ChannelID, end eventstore.Offse
 	defer h.mu.Unlock()
 	r := h.rings[channel]
 	if r == nil {
-		if len(h.endOffsets) >= maxEnds {
+		if len(h.endOffsets) >= maxCachedEndOffsets {
 			clear(h.endOffsets) // safe: a new subscription gets the end offset from the next poll
 		}
 		h.endOffsets[channel] = max(h.endOffsets[channel], end)
@@ -208,7 +208,7 @@ func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage)
 	}
 	h.markDirty(r)
 	r.staged = append(r.staged, m)
-	if h.bytesStaged += m.Size(); h.bytesStaged > stagedBytes {
+	if h.bytesStaged += m.Size(); h.bytesStaged > maxStagedBytes {
 		h.Flush()
 	}
 }
@@ -220,8 +220,8 @@ func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int
 		return
 	}
 	h.markDirty(r)
-	h.unstage(r) // earlier messages that await a flush must enter the ring buffer first
-	r.apply(func() {
+	h.flushStaged(r) // earlier messages that await a flush must enter the ring buffer first
+	r.updateAndWake(func() {
 		r.extend(first)
 		r.extend(first + eventstore.Offset(n))
 	})
@@ -230,18 +230,18 @@ func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int
 func (h *Hub) markDirty(r *ring) {
 	if !r.dirty {
 		r.dirty = true
-		h.dirty = append(h.dirty, r)
+		h.dirtyRings = append(h.dirtyRings, r)
 	}
 }
 
-// unstage moves the messages received since the last flush into their ring buffer.
-func (h *Hub) unstage(r *ring) {
+// flushStaged moves the messages received since the last flush into their ring buffer.
+func (h *Hub) flushStaged(r *ring) {
 	if len(r.staged) == 0 {
 		return
 	}
 	ended := false
 	generation, _ := h.tailState()
-	r.apply(func() {
+	r.updateAndWake(func() {
 		last := r.staged[len(r.staged)-1]
 		if r.syncedGeneration < generation {
 			r.extend(last.Offset + 1) // only reserve slots, to be loaded once the ring is verified against the table
@@ -249,12 +249,12 @@ func (h *Hub) unstage(r *ring) {
 			r.put(r.staged)
 			r.recordDelivered(deliveredRowOf(last), generation)
 		}
-		r.lastWrite = h.flushes
+		r.lastWriteFlushCount = h.flushes
 		ended = r.err != nil
 	})
 	if ended { // this ring buffer was closed, but a new subscription may have created another
 		if next := h.ringOrRecordEnd(r.channel, r.staged[len(r.staged)-1].Offset+1); next != nil && next != r {
-			next.apply(func() { next.put(r.staged) })
+			next.updateAndWake(func() { next.put(r.staged) })
 		}
 	}
 	clear(r.staged)
@@ -264,20 +264,20 @@ func (h *Hub) unstage(r *ring) {
 // Flush implements Sink.
 func (h *Hub) Flush() {
 	h.flushes++
-	for _, r := range h.dirty {
-		h.unstage(r)
+	for _, r := range h.dirtyRings {
+		h.flushStaged(r)
 		r.dirty = false
 		if r.hasHoles() {
-			h.schedule(r)
+			h.scheduleFill(r)
 		}
 	}
-	clear(h.dirty)
-	h.dirty, h.bytesStaged = h.dirty[:0], 0
-	h.shrink()
+	clear(h.dirtyRings)
+	h.dirtyRings, h.bytesStaged = h.dirtyRings[:0], 0
+	h.trimRings()
 }
 
-// shrink trims the least recently written ring buffers until their total size is within the limit.
-func (h *Hub) shrink() {
+// trimRings trims the least recently written ring buffers until their total size is within the limit.
+func (h *Hub) trimRings() {
 	if h.ringsBytes.Load() <= int64(h.config.RingsBytes) {
 		return
 	}
@@ -286,7 +286,7 @@ func (h *Hub) shrink() {
 	h.mu.Unlock()
 	used := make(map[*ring]int64, len(rings))
 	for _, r := range rings {
-		r.apply(func() { used[r] = r.lastWrite })
+		r.updateAndWake(func() { used[r] = r.lastWriteFlushCount })
 	}
 	slices.SortFunc(rings, func(a, b *ring) int { return cmp.Compare(used[a], used[b]) })
 	for _, r := range rings {
@@ -294,7 +294,7 @@ func (h *Hub) shrink() {
 		if over <= 0 {
 			return
 		}
-		r.apply(func() { r.trim(max(0, r.bytes-int(over))) })
+		r.updateAndWake(func() { r.trim(max(0, r.bytes-int(over))) })
 	}
 }
 
@@ -305,19 +305,19 @@ func (h *Hub) Reading() bool {
 	return len(h.rings) > 0
 }
 
-// attach returns the ring of a stream and counts one more subscription. From now on, the
+// acquireRing returns the ring of a stream and counts one more subscription. From now on, the
 // hub takes the stream's messages from the tail.
-func (h *Hub) attach(s streamState) (*ring, error) {
+func (h *Hub) acquireRing(s streamState) (*ring, error) {
 	channel := s.channel
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.stopped {
-		return nil, shuttingDown()
+		return nil, shuttingDownError()
 	}
 	r := h.rings[channel]
 	if r == nil {
 		r = &ring{
-			channel: channel, name: s.name, epoch: s.epoch, total: &h.ringsBytes, ended: make(chan struct{}), syncedGeneration: -1,
+			channel: channel, name: s.name, epoch: s.epoch, allRingsBytes: &h.ringsBytes, ended: make(chan struct{}), syncedGeneration: -1,
 			limits: ringLimits{messages: h.config.RingMessages, bytes: h.config.RingBytes}, delivered: h.deliveryCounter(channel),
 		}
 		if end, ok := h.endOffsets[channel]; ok {
@@ -330,8 +330,8 @@ func (h *Hub) attach(s streamState) (*ring, error) {
 	return r, nil
 }
 
-// detach removes a subscription from its ring. The ring ends with its last subscription.
-func (h *Hub) detach(r *ring) {
+// releaseRing removes a subscription from its ring. The ring ends with its last subscription.
+func (h *Hub) releaseRing(r *ring) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r.subscribers--
@@ -341,9 +341,9 @@ func (h *Hub) detach(r *ring) {
 	if h.rings[r.channel] == r { // a new ring buffer may already have replaced this one
 		delete(h.rings, r.channel)
 	}
-	r.apply(func() {
-		if h.live && r.hasOffsets && r.err == nil {
-			if len(h.endOffsets) >= maxEnds {
+	r.updateAndWake(func() {
+		if h.tailLive && r.hasOffsets && r.err == nil {
+			if len(h.endOffsets) >= maxCachedEndOffsets {
 				clear(h.endOffsets)
 			}
 			h.endOffsets[r.channel] = r.end
@@ -351,7 +351,7 @@ func (h *Hub) detach(r *ring) {
 		r.evict(r.end)
 		r.slots = nil
 	})
-	r.fail(shuttingDown()) // stops any worker that is still loading messages into this ring buffer
+	r.fail(shuttingDownError()) // stops any worker that is still loading messages into this ring buffer
 }
 
 // maxIdleCounters bounds the memory for the counters of streams without subscribers, which may have been deleted.
@@ -364,7 +364,7 @@ func (h *Hub) Delivered() int64 { return h.delivered.Load() }
 func (h *Hub) DeliveredFrom(stream eventstore.ChannelID) int64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if counter := h.deliveries[stream]; counter != nil {
+	if counter := h.deliveredByStream[stream]; counter != nil {
 		return counter.Load()
 	}
 	return 0
@@ -372,11 +372,11 @@ func (h *Hub) DeliveredFrom(stream eventstore.ChannelID) int64 {
 
 // deliveryCounter returns the counter of a stream, and creates it if needed. The caller holds h.mu.
 func (h *Hub) deliveryCounter(stream eventstore.ChannelID) *atomic.Int64 {
-	if h.deliveries[stream] == nil {
-		if len(h.deliveries) >= len(h.rings)+maxIdleCounters {
-			maps.DeleteFunc(h.deliveries, func(id eventstore.ChannelID, _ *atomic.Int64) bool { return h.rings[id] == nil })
+	if h.deliveredByStream[stream] == nil {
+		if len(h.deliveredByStream) >= len(h.rings)+maxIdleCounters {
+			maps.DeleteFunc(h.deliveredByStream, func(id eventstore.ChannelID, _ *atomic.Int64) bool { return h.rings[id] == nil })
 		}
-		h.deliveries[stream] = new(atomic.Int64)
+		h.deliveredByStream[stream] = new(atomic.Int64)
 	}
-	return h.deliveries[stream]
+	return h.deliveredByStream[stream]
 }

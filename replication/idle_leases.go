@@ -7,10 +7,10 @@ import (
 	"leat/eventstore"
 )
 
-// stillIdleSQL returns the time left on this broker's heartbeat, provided that its partition leases are all still idle
+// idleLeaseTimeLeftSQL returns the time left on this broker's heartbeat, provided that its partition leases are all still idle
 // and no other member has requested one. It must check the cursors for that, because partition requests and lease
 // renewals do not advance the log position.
-const stillIdleSQL = `-- replication.stillIdle
+const idleLeaseTimeLeftSQL = `-- replication.stillIdle
 select h.until - clock_timestamp()
 from leat.lease_heartbeats h
 where h.broker = $1 and h.since <= $2 and $5 = (
@@ -45,9 +45,9 @@ func idlePointsOf(members []*membership) (idle idlePoints, all bool) {
 			idle.oldestMember = m.memberNumber
 		}
 		m.mu.Lock()
-		all = all && !m.wantsMore
+		all = all && !m.wantsMorePartitions
 		for _, l := range m.leases {
-			if l.idle && !l.handoverRequested && time.Until(l.until) >= leaseMargin {
+			if l.renewedByHeartbeat && !l.handoverRequested && time.Until(l.until) >= leaseMargin {
 				leases++
 			}
 		}
@@ -56,21 +56,21 @@ func idlePointsOf(members []*membership) (idle idlePoints, all bool) {
 	return idle, all && leases == idle.partitions
 }
 
-// stillIdle reports whether a full poll can be skipped because only the heartbeat has changed, and if so extends the
+// extendLeasesIfIdle reports whether a full poll can be skipped because only the heartbeat has changed, and if so extends the
 // leases to the heartbeat's expiry. Points with members on other brokers always need a full poll, because those members
 // may have died.
-func (p *Points) stillIdle(ctx context.Context, members []*membership) bool {
+func (p *Points) extendLeasesIfIdle(ctx context.Context, members []*membership) bool {
 	idle, all := idlePointsOf(members)
 	if !all {
-		p.scan.Reset()
+		p.fullPollSchedule.Reset()
 		return false
 	}
-	if p.scan.Due(ctx, p.pool, idle.partitions) {
+	if p.fullPollSchedule.Due(ctx, p.pool, idle.partitions) {
 		return false
 	}
 	var left time.Duration
 	asked := time.Now()
-	err := p.pool.QueryRow(ctx, stillIdleSQL, p.broker, int64(idle.oldestMember), idle.channels, idle.names, idle.partitions).Scan(&left)
+	err := p.pool.QueryRow(ctx, idleLeaseTimeLeftSQL, p.broker, int64(idle.oldestMember), idle.channels, idle.names, idle.partitions).Scan(&left)
 	if err != nil {
 		return false // the leases changed or the query failed; the full poll handles both cases
 	}

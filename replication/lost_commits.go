@@ -62,14 +62,14 @@ func (h *Hub) detectLostCommits(ctx context.Context, r *ring, s streamState) err
 		return err
 	}
 	h.config.Logger.Error("a stream has lost committed messages: its subscriptions end",
-		"stream", s.name, "told", r.span().end, "end", again.end)
-	h.forget(r)
+		"stream", s.name, "told", r.bounds().end, "end", again.end)
+	h.removeRing(r)
 	r.fail(lostCommitsError(s.name, eventstore.StreamPosition{Epoch: again.epoch, Offset: again.end}))
 	return nil
 }
 
-// forget removes a ring from the hub, so that the next subscription makes a new ring.
-func (h *Hub) forget(r *ring) {
+// removeRing removes a ring from the hub, so that the next subscription makes a new ring.
+func (h *Hub) removeRing(r *ring) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.rings[r.channel] == r {
@@ -85,10 +85,10 @@ func lostCommitsError(name string, end eventstore.StreamPosition) *eventstore.Er
 	return e
 }
 
-// endedBy adapts the error that ended a ring buffer to this subscription. If the subscription had not yet reached the
+// translateRingError adapts the error that ended a ring buffer to this subscription. If the subscription had not yet reached the
 // messages that the database lost, it is told to resume at its own position.
-func (s *Subscription) endedBy(err error) error {
-	next := s.position()
+func (s *Subscription) translateRingError(err error) error {
+	next := s.nextOffset()
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if ok && errors.Is(err, errRestored) && e.Resume != nil && next <= e.Resume.Offset {
 		return resubscribeError(s.stream.name)

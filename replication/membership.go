@@ -25,29 +25,29 @@ type membership struct {
 	epoch   eventstore.Position
 	// partitions is the number of the point's partitions; 1 without a group.
 	partitions int
-	// resumed reports whether the point existed before.
-	resumed      bool
-	first, end   eventstore.Offset   // the stream's offset range at the time of joining
-	generation   eventstore.Position // the point's generation, which a reset changes
-	memberNumber eventstore.Position // the member's number, which increases with each join
+	// pointExisted reports whether the point existed before.
+	pointExisted                       bool
+	firstOffsetAtJoin, endOffsetAtJoin eventstore.Offset   // the stream's offset range at the time of joining
+	generation                         eventstore.Position // the point's generation, which a reset changes
+	memberNumber                       eventstore.Position // the member's number, which increases with each join
 
 	filter  filter // the point's message filter when the member joined
 	pattern string // the subscription's key pattern, as stored in leat.points
 
-	handover   bool        // the subscriber says when it has finished with a lost partition
-	autoCommit atomic.Bool // the subscriber's acks count as commits
+	confirmsHandover bool        // the subscriber says when it has finished with a lost partition
+	autoCommit       atomic.Bool // the subscriber's acks count as commits
 
 	changes chan struct{}
 
-	mu        sync.Mutex
-	err       error
-	hasLeft   bool
-	wantsMore bool          // the member wanted more partitions at the last poll
-	paused    string        // why the point is paused
-	leases    map[int]lease // by partition
-	reads     map[int]lease // the leases with which the subscription reads
-	// draining holds, by partition, the revoked leases whose messages the subscriber may still be processing.
-	draining map[int]eventstore.Position
+	mu                  sync.Mutex
+	err                 error
+	hasLeft             bool
+	wantsMorePartitions bool          // the member wanted more partitions at the last poll
+	pauseReason         string        // why the point is paused
+	leases              map[int]lease // by partition
+	leasesInUse         map[int]lease // the leases with which the subscription reads
+	// drainingLeases holds, by partition, the revoked leases whose messages the subscriber may still be processing.
+	drainingLeases map[int]eventstore.Position
 	// skippedRange returns a range of offsets with nothing left to process for a partition. The broker may advance the
 	// partition's cursor past them without a commit from the subscriber.
 	skippedRange func(partition int, of eventstore.Position) (from, to eventstore.Offset)
@@ -55,11 +55,11 @@ type membership struct {
 
 // lease is the right to read a partition.
 type lease struct {
-	id                eventstore.Position
-	next              eventstore.Offset // the next offset to read
-	until             time.Time
-	idle              bool // this broker's heartbeat keeps it alive
-	handoverRequested bool // another member waits for the partition, so this member must stop reading it
+	id                 eventstore.Position
+	next               eventstore.Offset // the next offset to read
+	until              time.Time
+	renewedByHeartbeat bool // this broker's heartbeat keeps it alive
+	handoverRequested  bool // another member waits for the partition, so this member must stop reading it
 }
 
 const joinPointSQL = `-- replication.joinPoint
@@ -82,13 +82,13 @@ type joinedPoint struct {
 // not exist. A point without a group changes to the new member at once. If the stream no
 // longer has the next message, join returns offset_gone.
 func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*membership, error) {
-	if err := checkPoint(r.Actor, r.Stream, r.Point); err != nil {
+	if err := validatePointArgs(r.Actor, r.Stream, r.Point); err != nil {
 		return nil, err
 	}
 	if r.Partitions < 0 || r.Partitions > MaxPartitions {
-		return nil, invalid("partitions", "must be from 1 to %d", MaxPartitions)
+		return nil, invalidFieldError("partitions", "must be from 1 to %d", MaxPartitions)
 	}
-	if err := checkLabel("member", r.Member); err != nil {
+	if err := validateLabel("member", r.Member); err != nil {
 		return nil, err
 	}
 	if r.Member == "" {
@@ -98,17 +98,17 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 	if err != nil {
 		return nil, err
 	}
-	p.flushOwn(ctx, r.Stream, r.Point) // otherwise acked messages would be redelivered to the new member
-	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.broker, leaseTime, keyPattern(r.Pattern), r.Reader.Subscription)...)
+	p.flushLocalCommits(ctx, r.Stream, r.Point) // otherwise acked messages would be redelivered to the new member
+	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.broker, leaseTime, normalizeKeyPattern(r.Pattern), r.Reader.Subscription)...)
 	j, err := queryStruct[joinedPoint](ctx, p.pool, joinPointSQL, args...)
 	if err != nil {
 		return nil, err
 	}
 	m := &membership{
 		points: p, stream: r.Stream, point: r.Point, member: r.Member, actor: r.Actor,
-		channel: j.Channel, epoch: j.Epoch, partitions: j.Partitions, resumed: !j.Created, first: j.First, end: j.End,
+		channel: j.Channel, epoch: j.Epoch, partitions: j.Partitions, pointExisted: !j.Created, firstOffsetAtJoin: j.First, endOffsetAtJoin: j.End,
 		generation: j.Generation, memberNumber: j.Joined, changes: make(chan struct{}, 1),
-		handover: r.Handover, draining: map[int]eventstore.Position{}, pattern: keyPattern(r.Pattern),
+		confirmsHandover: r.Handover, drainingLeases: map[int]eventstore.Position{}, pattern: normalizeKeyPattern(r.Pattern),
 	}
 	if m.filter, err = filterOf(j.Match); err == nil {
 		err = p.refreshMembers(ctx, []*membership{m}, nil)
@@ -133,39 +133,39 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 func (m *membership) readableLeases() (map[int]lease, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return readable(m.leases), m.err
+	return withoutHandovers(m.leases), m.err
 }
 
-// readable returns the leases that no other member waits for.
-func readable(leases map[int]lease) map[int]lease {
+// withoutHandovers returns the leases that no other member waits for.
+func withoutHandovers(leases map[int]lease) map[int]lease {
 	held := maps.Clone(leases)
 	maps.DeleteFunc(held, func(_ int, l lease) bool { return l.handoverRequested })
 	return held
 }
 
-// setReading records which partition leases the subscription is now using. It has stopped delivering from all other
+// setLeasesInUse records which partition leases the subscription is now using. It has stopped delivering from all other
 // partitions, so those can be handed over to other members.
-func (m *membership) setReading(held map[int]lease) {
+func (m *membership) setLeasesInUse(held map[int]lease) {
 	m.mu.Lock()
-	for partition, l := range m.reads {
-		if m.handover && held[partition].id != l.id {
-			m.draining[partition] = l.id
+	for partition, l := range m.leasesInUse {
+		if m.confirmsHandover && held[partition].id != l.id {
+			m.drainingLeases[partition] = l.id
 		}
 	}
-	m.reads = held
+	m.leasesInUse = held
 	m.mu.Unlock()
-	if len(m.stopped()) > 0 {
+	if len(m.releasablePartitions()) > 0 {
 		m.points.wakeUp()
 	}
 }
 
-// stopped returns the partitions that other members wait for and that this member no longer
+// releasablePartitions returns the partitions that other members wait for and that this member no longer
 // reads.
-func (m *membership) stopped() (partitions []int) {
+func (m *membership) releasablePartitions() (partitions []int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
-		if l.handoverRequested && m.reads[partition].id == 0 && m.draining[partition] == 0 {
+		if l.handoverRequested && m.leasesInUse[partition].id == 0 && m.drainingLeases[partition] == 0 {
 			partitions = append(partitions, partition)
 		}
 	}
@@ -179,17 +179,17 @@ func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *ev
 		err = m.commit(ctx, by.Partition, by.Generation, eventstore.StreamPosition{Epoch: m.epoch, Offset: *last})
 	}
 	m.mu.Lock()
-	if m.draining[by.Partition] == by.Generation {
-		delete(m.draining, by.Partition)
+	if m.drainingLeases[by.Partition] == by.Generation {
+		delete(m.drainingLeases, by.Partition)
 	}
 	m.mu.Unlock()
 	m.points.wakeUp()
 	return err
 }
 
-// onSkipped registers a callback that reports a range of offsets with nothing left to process for a partition, so that the
+// setSkippedRangeFunc registers a callback that reports a range of offsets with nothing left to process for a partition, so that the
 // partition's cursor can be advanced past it.
-func (m *membership) onSkipped(passed func(partition int, by eventstore.Position) (from, to eventstore.Offset)) {
+func (m *membership) setSkippedRangeFunc(passed func(partition int, by eventstore.Position) (from, to eventstore.Offset)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.skippedRange = passed
@@ -199,15 +199,15 @@ func (m *membership) onSkipped(passed func(partition int, by eventstore.Position
 // its membership.
 func (m *membership) changed() <-chan struct{} { return m.changes }
 
-// isAlive reports whether all of the member's leases have at least leaseMargin left, so that no other member can have
+// hasFreshLeases reports whether all of the member's leases have at least leaseMargin left, so that no other member can have
 // taken its partitions.
-func (m *membership) isAlive() bool {
+func (m *membership) hasFreshLeases() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return isAlive(m.leases)
+	return allLeasesFresh(m.leases)
 }
 
-func isAlive(leases map[int]lease) bool {
+func allLeasesFresh(leases map[int]lease) bool {
 	for _, l := range leases {
 		if time.Until(l.until) < leaseMargin {
 			return false
@@ -216,11 +216,11 @@ func isAlive(leases map[int]lease) bool {
 	return true
 }
 
-// pausedFor returns why the point is paused, or "".
-func (m *membership) pausedFor() string {
+// currentPauseReason returns why the point is paused, or "".
+func (m *membership) currentPauseReason() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.paused
+	return m.pauseReason
 }
 
 // suspendLeases records that the database did not respond. The next response may come from another database with an older
@@ -240,14 +240,14 @@ func (m *membership) dueCommits(move bool) (commits []*commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
-		renewal := m.commitOf(partition, l.id, renewOnly)
+		renewal := m.newCommit(partition, l.id, renewOnlyOffset)
 		if move && m.skippedRange != nil {
 			// The offset range [from, to) has nothing left to process for this partition. Commit past it only if
 			// everything before it is committed, or earlier messages would be skipped. Once the member has left the
 			// group, its cached committed offset may be stale, so send the commit anyway: the database makes the same
 			// check.
 			if from, to := m.skippedRange(partition, l.id); from <= l.next || m.hasLeft {
-				renewal.floor, renewal.lastOffset, renewal.epoch = from, to-1, m.epoch
+				renewal.minCursorOffset, renewal.lastOffset, renewal.epoch = from, to-1, m.epoch
 			}
 		}
 		if renewal.lastOffset >= l.next || time.Until(l.until) < leaseMargin {
@@ -257,7 +257,7 @@ func (m *membership) dueCommits(move bool) (commits []*commit) {
 	return commits
 }
 
-func (m *membership) commitOf(partition int, by eventstore.Position, last eventstore.Offset) *commit {
+func (m *membership) newCommit(partition int, by eventstore.Position, last eventstore.Offset) *commit {
 	return &commit{
 		channel: m.channel, stream: m.stream, point: m.point, partition: partition, lastOffset: last, lease: by, actor: m.actor,
 	}
@@ -270,7 +270,7 @@ func (m *membership) commit(ctx context.Context, partition int, by eventstore.Po
 	if _, err := m.readableLeases(); err != nil {
 		return err
 	}
-	mine := m.commitOf(partition, by, last.Offset)
+	mine := m.newCommit(partition, by, last.Offset)
 	mine.epoch = last.Epoch
 	err := m.points.commits.submit(ctx, mine)
 	if err != nil {
@@ -318,7 +318,7 @@ func (m *membership) applyCursors(asked time.Time, cursors []cursorState) (wante
 	if m.err != nil {
 		return nil
 	}
-	if m.err = m.endedBy(cursors); m.err != nil {
+	if m.err = m.terminationError(cursors); m.err != nil {
 		m.leases = nil
 		m.signalChange()
 		return nil
@@ -330,40 +330,40 @@ func (m *membership) applyCursors(asked time.Time, cursors []cursorState) (wante
 			// A partition's handover continues even if the member that requested it leaves, because the subscriber has
 			// already dropped its buffered messages.
 			begun := before[c.Partition].handoverRequested && before[c.Partition].id == c.Lease
-			m.leases[c.Partition] = lease{id: c.Lease, next: c.Next, until: asked.Add(c.Left), idle: c.Idle, handoverRequested: c.Successor != 0 || begun}
+			m.leases[c.Partition] = lease{id: c.Lease, next: c.Next, until: asked.Add(c.Left), renewedByHeartbeat: c.Idle, handoverRequested: c.Successor != 0 || begun}
 		}
 	}
-	same := m.paused == cursors[0].Paused
-	m.paused = cursors[0].Paused
-	same = same && maps.EqualFunc(readable(before), readable(m.leases), func(a, b lease) bool { return a.id == b.id })
-	if !same || isAlive(m.leases) && !isAlive(before) {
+	same := m.pauseReason == cursors[0].Paused
+	m.pauseReason = cursors[0].Paused
+	same = same && maps.EqualFunc(withoutHandovers(before), withoutHandovers(m.leases), func(a, b lease) bool { return a.id == b.id })
+	if !same || allLeasesFresh(m.leases) && !allLeasesFresh(before) {
 		m.signalChange()
 	}
 	if m.partitions == 1 {
 		return nil
 	}
 	wanted = partitionsToTake(m.memberNumber, cursors)
-	m.wantsMore = len(wanted) > 0
+	m.wantsMorePartitions = len(wanted) > 0
 	return wanted
 }
 
-// endedBy returns why the member's subscription has to end, or nil.
-func (m *membership) endedBy(cursors []cursorState) error {
+// terminationError returns why the member's subscription has to end, or nil.
+func (m *membership) terminationError(cursors []cursorState) error {
 	switch c := cursors[0]; {
 	case c.Gone:
 		return eventstore.NewError(eventstore.ChannelNotFound, "Stream %s was deleted.", m.stream)
 	case c.Generation == 0:
 		return eventstore.NewError(eventstore.PointNotFound, "Point %s of stream %s was deleted.", m.point, m.stream)
 	case c.Generation != m.generation:
-		return pointMoved(m.point)
+		return pointMovedError(m.point)
 	case m.partitions == 1 && c.Lease < m.memberNumber:
 		return eventstore.NewError(eventstore.DatabaseUnavailable,
 			"The database has lost the reader of point %s: a standby was promoted, or a backup was restored. Connect again.", m.point)
 	case m.partitions == 1 && c.Owner != m.memberNumber:
-		return pointTaken(m.point)
+		return pointTakenError(m.point)
 	}
 	if slices.ContainsFunc(cursors, func(c cursorState) bool { return c.Member == m.member && c.Owner > m.memberNumber }) {
-		return pointTaken(m.point)
+		return pointTakenError(m.point)
 	}
 	if m.partitions > 1 && cursors[0].Pattern != m.pattern { // the group's pattern changed; rejoining checks for a conflict
 		return eventstore.NewError(eventstore.PointMoved, "Group %s reads with another key pattern now: connect again.", m.point)

@@ -29,7 +29,7 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 		deadline = timer.C
 	}
 	for {
-		batch, w, err := s.step()
+		batch, w, err := s.tryNextBatch()
 		if err != nil || w.done {
 			s.hub.delivered.Add(int64(len(batch.Messages)))
 			s.ring.delivered.Add(int64(len(batch.Messages)))
@@ -45,12 +45,12 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 		case <-s.closed:
 			return eventstore.StreamBatch{}, ErrClosed
 		case <-deadline:
-			return s.batch(nil, nil), nil
+			return s.newBatch(nil, nil), nil
 		case <-w.wake:
 		case <-s.ring.ended:
 		case <-s.acked:
 		case <-s.pageArrived:
-		case <-s.changes():
+		case <-s.membershipChanges():
 			s.membershipChanged = true
 		}
 	}
@@ -63,16 +63,16 @@ type waitCondition struct {
 	wake    <-chan struct{} // an additional channel to wait on
 }
 
-// immediately is a closed channel: the next step follows immediately.
-var immediately = func() chan struct{} {
+// closedChan is a closed channel: the next step follows immediately.
+var closedChan = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c
 }()
 
-// step makes one non-blocking attempt to produce the next batch. If none is available, it returns what Next should wait
+// tryNextBatch makes one non-blocking attempt to produce the next batch. If none is available, it returns what Next should wait
 // for.
-func (s *Subscription) step() (batch eventstore.StreamBatch, w waitCondition, err error) {
+func (s *Subscription) tryNextBatch() (batch eventstore.StreamBatch, w waitCondition, err error) {
 	if s.err != nil {
 		return batch, w, s.err
 	}
@@ -81,36 +81,36 @@ func (s *Subscription) step() (batch eventstore.StreamBatch, w waitCondition, er
 	}
 	if reassigned, err := s.assignmentChanged(); err != nil || reassigned {
 		s.err = err
-		batch = s.batch(nil, nil)
+		batch = s.newBatch(nil, nil)
 		batch.Assigned, batch.Held = reassigned, s.leases()
 		batch.Partitions = partitionsOf(batch.Held)
 		return batch, waitCondition{done: reassigned}, err
 	}
-	if s.member != nil && s.member.pausedFor() != s.paused {
-		s.paused = s.member.pausedFor()
-		return s.batch(nil, nil), waitCondition{done: true}, nil
+	if s.member != nil && s.member.currentPauseReason() != s.reportedPauseReason {
+		s.reportedPauseReason = s.member.currentPauseReason()
+		return s.newBatch(nil, nil), waitCondition{done: true}, nil
 	}
 	s.mu.Lock()
-	room := s.freeSlots()
+	room := s.freeWindowSlots()
 	s.mu.Unlock()
-	if room == 0 || s.idle() {
-		s.err = s.endedBy(s.ring.endError())
+	if room == 0 || s.isSuspended() {
+		s.err = s.translateRingError(s.ring.endError())
 		return batch, w, s.err
 	}
 	messages, w, err := s.nextMessages(room)
 	if err != nil {
-		s.err = s.endedBy(err)
+		s.err = s.translateRingError(err)
 		return batch, w, s.err
 	}
 	if len(messages) == 0 {
 		return batch, w, nil
 	}
-	matching, leases := s.deliver(messages)
+	matching, leases := s.advanceAndFilter(messages)
 	if len(matching) == 0 {
 		s.member.signalProgress()
-		return batch, waitCondition{skipped: s.request.Pattern != "" || s.subscribed.Filtered && !s.grouped(), wake: immediately}, nil
+		return batch, waitCondition{skipped: s.request.Pattern != "" || s.subscribed.Filtered && !s.inConsumerGroup(), wake: closedChan}, nil
 	}
-	return s.batch(matching, leases), waitCondition{done: true}, nil
+	return s.newBatch(matching, leases), waitCondition{done: true}, nil
 }
 
 func (s *Subscription) isClosed() bool {
@@ -126,44 +126,44 @@ func (s *Subscription) isClosed() bool {
 func (s *Subscription) assignmentChanged() (bool, error) {
 	if !s.membershipChanged {
 		select {
-		case <-s.changes():
+		case <-s.membershipChanges():
 		default:
 			return false, nil
 		}
 	}
 	s.membershipChanged = false
 	changed, err := s.reassign()
-	return changed && s.grouped(), err
+	return changed && s.inConsumerGroup(), err
 }
 
-// freeSlots returns how many messages the subscription may deliver now. The caller holds mu.
-func (s *Subscription) freeSlots() int {
+// freeWindowSlots returns how many messages the subscription may deliver now. The caller holds mu.
+func (s *Subscription) freeWindowSlots() int {
 	if s.request.Window == 0 {
-		return batchMessages
+		return maxBatchMessages
 	}
 	outstanding := 0
 	for _, sh := range s.partitions {
-		outstanding += sh.backlog.count
+		outstanding += sh.unacked.count
 	}
-	return min(batchMessages, max(0, s.request.Window-outstanding))
+	return min(maxBatchMessages, max(0, s.request.Window-outstanding))
 }
 
 // nextMessages returns the next messages, if the ring or a page has them.
 func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, waitCondition, error) {
-	s.skip(s.position()) // otherwise an outdated page would delay the next one
+	s.discardPrefetchedBelow(s.nextOffset()) // otherwise an outdated page would delay the next one
 	if err := s.advancePage(); err != nil {
 		return nil, waitCondition{}, err
 	}
-	next := s.position()
+	next := s.nextOffset()
 	var (
 		messages []*eventstore.StreamMessage
-		at       span
+		at       ringBounds
 		err      error
 	)
-	s.skip(next)
+	s.discardPrefetchedBelow(next)
 	if len(s.page) > 0 {
 		n := batchLength(s.page, room)
-		messages, at, err = s.page[:n:n], s.ring.span(), s.ring.endError()
+		messages, at, err = s.page[:n:n], s.ring.bounds(), s.ring.endError()
 		s.page = s.page[len(messages):]
 	} else {
 		messages, at, err = s.ring.read(next, room)
@@ -171,28 +171,28 @@ func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, wait
 	switch {
 	case err != nil:
 		return nil, waitCondition{}, err
-	case next < at.first:
-		return nil, waitCondition{}, offsetGone(s.stream.name, next, s.positionAt(at.first))
-	case at.closed && next >= at.final && s.member == nil: // a reader with a replication point stays open for its final commit
-		return nil, waitCondition{}, streamClosed(s.stream.name, s.positionAt(next))
+	case next < at.streamFirstOffset:
+		return nil, waitCondition{}, offsetGoneError(s.stream.name, next, s.positionAt(at.streamFirstOffset))
+	case at.streamClosed && next >= at.closedAtOffset && s.member == nil: // a reader with a replication point stays open for its final commit
+		return nil, waitCondition{}, streamClosedError(s.stream.name, s.positionAt(next))
 	}
 	if len(messages) == 0 && next < at.base {
-		s.read(at.base)
+		s.ensurePageRead(at.base)
 		return nil, waitCondition{}, nil
 	}
 	return messages, waitCondition{wake: at.wake}, nil
 }
 
-// skip discards prefetched messages below the given offset, to which a commit or a partition reassignment may have
+// discardPrefetchedBelow discards prefetched messages below the given offset, to which a commit or a partition reassignment may have
 // moved the subscription.
-func (s *Subscription) skip(next eventstore.Offset) {
+func (s *Subscription) discardPrefetchedBelow(next eventstore.Offset) {
 	for len(s.page) > 0 && s.page[0].Offset < next {
 		s.page = s.page[1:]
 	}
 	if len(s.page) > 0 && s.page[0].Offset > next {
 		s.page = nil
 	}
-	if len(s.page) == 0 && s.cursor.Next != next && !s.reading {
+	if len(s.page) == 0 && s.cursor.Next != next && !s.pageReadRunning {
 		s.cursor = streamlog.Cursor{Channel: s.stream.channel, Next: next}
 	}
 }
@@ -201,14 +201,14 @@ func (s *Subscription) skip(next eventstore.Offset) {
 func batchLength(messages []*eventstore.StreamMessage, room int) int {
 	bytes := 0
 	for i, m := range messages {
-		if bytes += len(m.Payload) + len(m.Headers); i == room || (i > 0 && bytes > batchBytes) {
+		if bytes += len(m.Payload) + len(m.Headers); i == room || (i > 0 && bytes > maxBatchBytes) {
 			return i
 		}
 	}
 	return len(messages)
 }
 
-func (s *Subscription) position() eventstore.Offset {
+func (s *Subscription) nextOffset() eventstore.Offset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next
@@ -218,9 +218,9 @@ func (s *Subscription) positionAt(n eventstore.Offset) eventstore.StreamPosition
 	return eventstore.StreamPosition{Epoch: s.stream.epoch, Offset: n}
 }
 
-// deliver advances the subscription past the messages, and returns those that the subscriber gets. For a group member,
+// advanceAndFilter advances the subscription past the messages, and returns those that the subscriber gets. For a group member,
 // it also returns the lease of each message.
-func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventstore.StreamMessage, []eventstore.Lease) {
+func (s *Subscription) advanceAndFilter(messages []*eventstore.StreamMessage) ([]*eventstore.StreamMessage, []eventstore.Lease) {
 	last := messages[len(messages)-1]
 	if s.cursor.Next <= last.Offset { // the messages came from the ring buffer, so the table cursor must catch up
 		s.cursor = streamlog.Cursor{Channel: s.stream.channel, Next: last.Offset + 1}
@@ -230,23 +230,23 @@ func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventst
 	defer s.mu.Unlock()
 	s.next = max(s.next, last.Offset+1) // a commit may already have advanced s.next past these messages
 	partitions := 1
-	if s.grouped() {
+	if s.inConsumerGroup() {
 		partitions = s.member.partitions
 	}
 	var leases []eventstore.Lease
 	messages = slices.DeleteFunc(messages, func(m *eventstore.StreamMessage) bool {
 		partition := partitionOf(m.RoutingKey, partitions)
 		sh := s.partitions[partition]
-		if sh == nil || m.Offset < sh.from || s.subscribed.Filtered && !s.member.filter(m) {
+		if sh == nil || m.Offset < sh.resumeOffset || s.subscribed.Filtered && !s.member.filter(m) {
 			return true
 		}
-		sh.delivered = m.Offset + 1
+		sh.readUpTo = m.Offset + 1
 		if s.request.Pattern != "" && !s.pattern.Match(m.RoutingKey) {
 			return true // filtered out by the key pattern; a later commit covers it
 		}
-		sh.sent = m.Offset + 1
+		sh.sentUpTo = m.Offset + 1
 		if s.request.Window > 0 {
-			sh.backlog.add(m.Offset)
+			sh.unacked.add(m.Offset)
 		}
 		if partitions > 1 {
 			leases = append(leases, eventstore.Lease{Partition: partition, Generation: sh.lease})
@@ -256,8 +256,8 @@ func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventst
 	return messages, leases
 }
 
-// batch makes the result of Next.
-func (s *Subscription) batch(messages []*eventstore.StreamMessage, leases []eventstore.Lease) eventstore.StreamBatch {
-	next := s.position()
-	return eventstore.StreamBatch{Messages: messages, Leases: leases, Next: s.positionAt(next), End: max(next, s.ring.span().end), Paused: s.paused}
+// newBatch makes the result of Next.
+func (s *Subscription) newBatch(messages []*eventstore.StreamMessage, leases []eventstore.Lease) eventstore.StreamBatch {
+	next := s.nextOffset()
+	return eventstore.StreamBatch{Messages: messages, Leases: leases, Next: s.positionAt(next), End: max(next, s.ring.bounds().end), Paused: s.reportedPauseReason}
 }

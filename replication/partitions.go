@@ -16,13 +16,13 @@ import (
 // the whole stream.
 type assignedPartition struct {
 	lease eventstore.Position
-	// from is the next offset to read. Earlier messages were delivered or committed.
-	from      eventstore.Offset
-	delivered eventstore.Offset // offset after the partition's last delivered message
-	sent      eventstore.Offset // offset after the last message actually sent, that is, matching the key pattern
-	acked     eventstore.Offset // offset after the last ack
-	committed eventstore.Offset // offset after the last commit
-	backlog   backlog           // unacked messages, which count against the flow-control window
+	// resumeOffset is the next offset to read. Earlier messages were delivered or committed.
+	resumeOffset  eventstore.Offset
+	readUpTo      eventstore.Offset // offset after the partition's last delivered message
+	sentUpTo      eventstore.Offset // offset after the last message actually sent, that is, matching the key pattern
+	ackedUpTo     eventstore.Offset // offset after the last ack
+	committedUpTo eventstore.Offset // offset after the last commit
+	unacked       unackedOffsets    // unacked messages, which count against the flow-control window
 }
 
 // join makes the subscription a member of its point.
@@ -35,29 +35,29 @@ func (s *Subscription) join(ctx context.Context) error {
 		return err
 	}
 	m := s.member
-	s.stream = streamState{channel: m.channel, name: m.stream, epoch: m.epoch, first: m.first, end: m.end}
-	s.next = m.end
+	s.stream = streamState{channel: m.channel, name: m.stream, epoch: m.epoch, first: m.firstOffsetAtJoin, end: m.endOffsetAtJoin}
+	s.next = m.endOffsetAtJoin
 	if _, err := s.reassign(); err != nil {
 		m.leave()
 		return err
 	}
-	s.subscribed.Point, s.subscribed.Member, s.subscribed.Resumed = m.point, m.member, m.resumed
-	s.paused = m.pausedFor()
-	s.subscribed.Generation, s.subscribed.Filtered, s.subscribed.Paused = m.generation, m.filter != nil, s.paused
+	s.subscribed.Point, s.subscribed.Member, s.subscribed.Resumed = m.point, m.member, m.pointExisted
+	s.reportedPauseReason = m.currentPauseReason()
+	s.subscribed.Generation, s.subscribed.Filtered, s.subscribed.Paused = m.generation, m.filter != nil, s.reportedPauseReason
 	s.subscribed.Leases = s.leases()
 	s.subscribed.Partitions = partitionsOf(s.subscribed.Leases)
-	s.subscribed.AutoCommit = s.autoCommit
-	if !s.grouped() {
+	s.subscribed.AutoCommit = s.enableAutoCommit
+	if !s.inConsumerGroup() {
 		s.subscribed.Reader = domain.Reader{Subscription: cmp.Or(s.request.Reader.Subscription, m.memberNumber), Connection: m.memberNumber}
 	}
-	if s.request.Handover && s.grouped() {
+	if s.request.Handover && s.inConsumerGroup() {
 		s.subscribed.HandOver = m.handOver
 	}
 	return nil
 }
 
-// changes returns a channel that is signaled when the membership changes.
-func (s *Subscription) changes() <-chan struct{} {
+// membershipChanges returns a channel that is signaled when the membership changes.
+func (s *Subscription) membershipChanges() <-chan struct{} {
 	if s.member == nil {
 		return nil
 	}
@@ -71,17 +71,17 @@ func (s *Subscription) reassign() (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer s.member.setReading(held)
+	defer s.member.setLeasesInUse(held)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	shares := make(map[int]*assignedPartition, len(held))
 	for partition, l := range held {
 		sh := s.partitions[partition]
 		if sh == nil || sh.lease != l.id {
-			sh = &assignedPartition{lease: l.id, from: l.next, committed: l.next}
+			sh = &assignedPartition{lease: l.id, resumeOffset: l.next, committedUpTo: l.next}
 			changed = true
 		} else {
-			sh.from = max(sh.from, s.next)
+			sh.resumeOffset = max(sh.resumeOffset, s.next)
 		}
 		shares[partition] = sh
 	}
@@ -97,14 +97,14 @@ func (s *Subscription) reassign() (changed bool, err error) {
 func (s *Subscription) minOffset() eventstore.Offset {
 	least := eventstore.Offset(math.MaxInt64)
 	for _, sh := range s.partitions {
-		least = min(least, sh.from)
+		least = min(least, sh.resumeOffset)
 	}
 	return least
 }
 
 // leases returns the member's partitions, or nil without a group.
 func (s *Subscription) leases() []eventstore.Lease {
-	if !s.grouped() {
+	if !s.inConsumerGroup() {
 		return nil
 	}
 	s.mu.Lock()
@@ -116,12 +116,12 @@ func (s *Subscription) leases() []eventstore.Lease {
 	return leases
 }
 
-func (s *Subscription) grouped() bool { return s.member != nil && s.member.partitions > 1 }
+func (s *Subscription) inConsumerGroup() bool { return s.member != nil && s.member.partitions > 1 }
 
-// idle reports whether the subscription has no partition that it may read, or its point is
+// isSuspended reports whether the subscription has no partition that it may read, or its point is
 // paused. In a group, this is also so when a lease is about to end.
-func (s *Subscription) idle() bool {
-	return len(s.partitions) == 0 || s.member != nil && s.member.pausedFor() != "" || s.grouped() && !s.member.isAlive()
+func (s *Subscription) isSuspended() bool {
+	return len(s.partitions) == 0 || s.member != nil && s.member.currentPauseReason() != "" || s.inConsumerGroup() && !s.member.hasFreshLeases()
 }
 
 // assignedPartitionOf returns the partition of a lease. Only members of a group name a lease.
@@ -130,12 +130,12 @@ func (s *Subscription) assignedPartitionOf(by eventstore.Lease) (*assignedPartit
 	defer s.mu.Unlock()
 	sh := s.partitions[by.Partition]
 	switch {
-	case !s.grouped() && by != (eventstore.Lease{}):
-		return nil, invalid("lease", "is for members of a group")
-	case s.grouped() && by == (eventstore.Lease{}):
-		return nil, invalid("lease", "must be that of the message")
-	case sh == nil || s.grouped() && sh.lease != by.Generation:
-		return nil, pointTaken(s.request.Point)
+	case !s.inConsumerGroup() && by != (eventstore.Lease{}):
+		return nil, invalidFieldError("lease", "is for members of a group")
+	case s.inConsumerGroup() && by == (eventstore.Lease{}):
+		return nil, invalidFieldError("lease", "must be that of the message")
+	case sh == nil || s.inConsumerGroup() && sh.lease != by.Generation:
+		return nil, pointTakenError(s.request.Point)
 	default:
 		return sh, nil
 	}
@@ -152,9 +152,9 @@ func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 		return err
 	}
 	s.mu.Lock()
-	wasFull := s.freeSlots() == 0
-	freed := sh.backlog.ack(offset)
-	sh.acked = max(sh.acked, offset+1)
+	wasFull := s.freeWindowSlots() == 0
+	freed := sh.unacked.ack(offset)
+	sh.ackedUpTo = max(sh.ackedUpTo, offset+1)
 	s.mu.Unlock()
 	s.member.signalProgress()
 	if freed && wasFull { // otherwise Next does not wait for room
@@ -170,7 +170,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	if s.member == nil {
 		return eventstore.NewError(eventstore.PointNotFound, "The subscription has no replication point to commit to.")
 	}
-	if err := s.awaitVerified(ctx); err != nil {
+	if err := s.awaitRingSynced(ctx); err != nil {
 		return err
 	}
 	sh, err := s.assignedPartitionOf(by)
@@ -181,9 +181,9 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 		return err
 	}
 	s.mu.Lock()
-	sh.backlog.ack(last.Offset)
-	sh.committed = max(sh.committed, last.Offset+1)
-	sh.from = max(sh.from, last.Offset+1) // skip messages that the consumer processed before it reconnected
+	sh.unacked.ack(last.Offset)
+	sh.committedUpTo = max(sh.committedUpTo, last.Offset+1)
+	sh.resumeOffset = max(sh.resumeOffset, last.Offset+1) // skip messages that the consumer processed before it reconnected
 	if len(s.partitions) > 0 {
 		s.next = max(s.next, s.minOffset())
 	}
@@ -197,7 +197,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.Position, last eventstore.StreamPosition) error {
 	for {
 		err := s.member.commit(ctx, partition, by, last)
-		if !isAhead(err) || s.ring.span().end <= last.Offset {
+		if !isOffsetAhead(err) || s.ring.bounds().end <= last.Offset {
 			return err
 		}
 		select {
@@ -226,11 +226,11 @@ func (s *Subscription) skippedRange(partition int, by eventstore.Position) (from
 	if s.member.autoCommit.Load() {
 		return 0, s.handledUpTo(sh)
 	}
-	if to = max(sh.from, s.next); to <= max(sh.delivered, sh.committed) {
+	if to = max(sh.resumeOffset, s.next); to <= max(sh.readUpTo, sh.committedUpTo) {
 		return 0, 0
 	}
-	if sh.delivered > sh.committed {
-		from = sh.delivered
+	if sh.readUpTo > sh.committedUpTo {
+		from = sh.readUpTo
 	}
 	return from, to
 }

@@ -29,11 +29,11 @@ const (
 	columnKey
 	columnContentType
 	columnHeaders
-	columnMessages
-	columnOrigins
+	columnMessageIDs
+	columnOriginIDs
 	columnPayload
 	columnData
-	columns // the number of columns
+	columnCount // the number of columns
 )
 
 var columnNames = map[string]column{
@@ -44,8 +44,8 @@ var columnNames = map[string]column{
 	"routing_key":   columnKey,
 	"content_type":  columnContentType,
 	"headers":       columnHeaders,
-	"message_ids":   columnMessages,
-	"origin_ids":    columnOrigins,
+	"message_ids":   columnMessageIDs,
+	"origin_ids":    columnOriginIDs,
 	"data":          columnData,
 	"payload":       columnPayload,
 }
@@ -67,19 +67,19 @@ func (*pgoutput) options() []string {
 	return []string{"proto_version '1'", "publication_names '" + Publication + "'", "binary 'true'"}
 }
 
-var errShort = errors.New("message ends too early")
+var errTruncatedMessage = errors.New("message ends too early")
 
 func (p *pgoutput) decode(data []byte, to receiver) error {
 	if len(data) == 0 {
-		return errShort
+		return errTruncatedMessage
 	}
 	in := reader{rest: data[1:]}
 	var err error
 	switch data[0] {
 	case 'I':
-		err = p.insert(&in, to)
+		err = p.decodeInsert(&in, to)
 	case 'R':
-		err = p.relation(&in)
+		err = p.decodeRelation(&in)
 	case 'B', 'C':
 		to.Within(data[0] == 'B')
 	case 'O', 'Y', 'U', 'D', 'T':
@@ -94,12 +94,12 @@ func (p *pgoutput) decode(data []byte, to receiver) error {
 	return nil
 }
 
-func (p *pgoutput) relation(in *reader) error {
+func (p *pgoutput) decodeRelation(in *reader) error {
 	id, schema, table := in.uint32(), in.text(), in.text()
 	in.take(1) // replica identity
 	n := int(in.uint16())
-	if in.short || n > maxColumns {
-		return errShort
+	if in.truncated || n > maxColumns {
+		return errTruncatedMessage
 	}
 	var found []column
 	if string(schema) == "leat" && string(table) == "events" {
@@ -110,8 +110,8 @@ func (p *pgoutput) relation(in *reader) error {
 			in.take(8) // type and its modifier
 		}
 	}
-	if in.short {
-		return errShort
+	if in.truncated {
+		return errTruncatedMessage
 	}
 	if name := missingColumn(found); name != "" {
 		return fmt.Errorf("publication %s has no column %s any more", Publication, name)
@@ -137,12 +137,12 @@ func missingColumn(found []column) string {
 	return ""
 }
 
-func (p *pgoutput) insert(in *reader, to receiver) error {
+func (p *pgoutput) decodeInsert(in *reader, to receiver) error {
 	id := in.uint32()
 	in.take(1) // 'N': the new row follows
 	n := int(in.uint16())
-	if in.short {
-		return errShort
+	if in.truncated {
+		return errTruncatedMessage
 	}
 	cols, known := p.relations[id]
 	switch {
@@ -153,36 +153,36 @@ func (p *pgoutput) insert(in *reader, to receiver) error {
 	case len(cols) != n:
 		return fmt.Errorf("row of %d columns, not %d", n, len(cols))
 	}
-	var values [columns]value
+	var values [columnCount]columnValue
 	for _, col := range cols {
 		values[col] = in.value()
 	}
-	if in.short {
-		return errShort
+	if in.truncated {
+		return errTruncatedMessage
 	}
-	return insertRow(&values, to)
+	return forwardInsertedRow(&values, to)
 }
 
-// insertRow passes a row to the receiver if the receiver wants its stream.
-func insertRow(values *[columns]value, to receiver) error {
+// forwardInsertedRow passes a row to the receiver if the receiver wants its stream.
+func forwardInsertedRow(values *[columnCount]columnValue, to receiver) error {
 	if values[columnOffset].data == nil {
 		return nil // not a row of a stream
 	}
-	var in scanner
+	var in columnScanner
 	r := row{
-		channel: eventstore.ChannelID(in.integer(values[columnChannel])),
-		offset:  eventstore.Offset(in.integer(values[columnOffset])),
-		copies:  -1,
+		channel:         eventstore.ChannelID(in.integer(values[columnChannel])),
+		offset:          eventstore.Offset(in.integer(values[columnOffset])),
+		routedCopyCount: -1,
 	}
 	end := r.offset + 1
-	if ids := values[columnMessages]; ids.data != nil {
-		r.copies = in.array(ids)
-		end = r.offset + eventstore.Offset(r.copies)
+	if ids := values[columnMessageIDs]; ids.data != nil {
+		r.routedCopyCount = in.arrayLength(ids)
+		end = r.offset + eventstore.Offset(r.routedCopyCount)
 	}
 	if in.err != nil || !to.Wants(r.channel, end) {
 		return in.err
 	}
-	if r.copies >= 0 {
+	if r.routedCopyCount >= 0 {
 		r.sendTo(to)
 		return nil
 	}
@@ -190,9 +190,9 @@ func insertRow(values *[columns]value, to receiver) error {
 	r.at = in.time(values[columnAt])
 	r.key, r.contentType = values[columnKey].data, values[columnContentType].data
 	r.headers = in.json(values[columnHeaders])
-	r.version, r.causes = in.version(values[columnData]), domain.CausesIn(values[columnData].data)
+	r.version, r.causes = in.keyVersion(values[columnData]), domain.CausesIn(values[columnData].data)
 	r.payload = in.bytes(values[columnPayload])
-	if origins := values[columnOrigins]; origins.data != nil {
+	if origins := values[columnOriginIDs]; origins.data != nil {
 		r.origin = eventstore.MessageID(in.firstElement(origins))
 	}
 	if in.err == nil {
@@ -204,13 +204,13 @@ func insertRow(values *[columns]value, to receiver) error {
 // reader reads the fields of a message. After a field that is too short, all others are
 // empty.
 type reader struct {
-	rest  []byte
-	short bool
+	rest      []byte
+	truncated bool
 }
 
 func (r *reader) take(n int) []byte {
 	if n < 0 || n > len(r.rest) {
-		r.short, r.rest = true, nil
+		r.truncated, r.rest = true, nil
 		return nil
 	}
 	taken := r.rest[:n:n]
@@ -240,38 +240,38 @@ func (r *reader) text() []byte {
 	return text
 }
 
-// value is a column of a row. data is nil for null.
-type value struct {
+// columnValue is a column of a row. data is nil for null.
+type columnValue struct {
 	data   []byte
 	binary bool
 }
 
-func (r *reader) value() value {
+func (r *reader) value() columnValue {
 	kind := r.take(1)
 	if kind == nil {
-		return value{}
+		return columnValue{}
 	}
 	switch kind[0] {
 	case 'n', 'u': // null, or unchanged, which does not occur in new rows
-		return value{}
+		return columnValue{}
 	case 't', 'b':
-		return value{data: r.take(int(r.uint32())), binary: kind[0] == 'b'}
+		return columnValue{data: r.take(int(r.uint32())), binary: kind[0] == 'b'}
 	default:
-		r.short = true
-		return value{}
+		r.truncated = true
+		return columnValue{}
 	}
 }
 
-// scanner decodes column values in text or binary format, and keeps the first error.
-type scanner struct{ err error }
+// columnScanner decodes column values in text or binary format, and keeps the first error.
+type columnScanner struct{ err error }
 
-func (s *scanner) fail(what string, v value) {
+func (s *columnScanner) fail(what string, v columnValue) {
 	if s.err == nil {
 		s.err = fmt.Errorf("no %s: %.40q", what, v.data)
 	}
 }
 
-func (s *scanner) integer(v value) int64 {
+func (s *columnScanner) integer(v columnValue) int64 {
 	if v.binary {
 		switch len(v.data) {
 		case 4:
@@ -289,16 +289,16 @@ func (s *scanner) integer(v value) int64 {
 	return n
 }
 
-// epoch is PostgreSQL's timestamp epoch, from which binary timestamps count microseconds.
-var epoch = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+// postgresEpoch is PostgreSQL's timestamp epoch, from which binary timestamps count microseconds.
+var postgresEpoch = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 
-func (s *scanner) time(v value) time.Time {
+func (s *columnScanner) time(v columnValue) time.Time {
 	if v.binary {
 		if len(v.data) != 8 {
 			s.fail("time", v)
 			return time.Time{}
 		}
-		return time.UnixMicro(epoch.UnixMicro() + int64(binary.BigEndian.Uint64(v.data))).UTC()
+		return time.UnixMicro(postgresEpoch.UnixMicro() + int64(binary.BigEndian.Uint64(v.data))).UTC()
 	}
 	for _, layout := range []string{"2006-01-02 15:04:05.999999-07", "2006-01-02 15:04:05.999999-07:00"} {
 		if t, err := time.Parse(layout, string(v.data)); err == nil {
@@ -310,7 +310,7 @@ func (s *scanner) time(v value) time.Time {
 }
 
 // json reads jsonb. Its binary format has a version number before the text.
-func (s *scanner) json(v value) []byte {
+func (s *columnScanner) json(v columnValue) []byte {
 	if !v.binary || v.data == nil {
 		return v.data
 	}
@@ -321,18 +321,18 @@ func (s *scanner) json(v value) []byte {
 	return v.data[1:]
 }
 
-// version extracts keyVersion from an event's JSON data, or returns 0. A plain substring search is safe, because the
+// keyVersion extracts keyVersion from an event's JSON data, or returns 0. A plain substring search is safe, because the
 // quoted key cannot occur inside a JSON string, where quotes are escaped.
-func (s *scanner) version(v value) int64 {
+func (s *columnScanner) keyVersion(v columnValue) int64 {
 	_, rest, found := bytes.Cut(v.data, []byte(`"keyVersion": `))
 	if !found {
 		return 0
 	}
-	return s.integer(value{data: rest[:max(0, bytes.IndexAny(rest, ",}"))]})
+	return s.integer(columnValue{data: rest[:max(0, bytes.IndexAny(rest, ",}"))]})
 }
 
 // bytes reads a bytea. Its text format is hexadecimal.
-func (s *scanner) bytes(v value) []byte {
+func (s *columnScanner) bytes(v columnValue) []byte {
 	if v.binary || v.data == nil {
 		return v.data
 	}
@@ -344,28 +344,28 @@ func (s *scanner) bytes(v value) []byte {
 	return decoded
 }
 
-// array returns the length of a one-dimensional array of bigint.
-func (s *scanner) array(v value) int {
+// arrayLength returns the length of a one-dimensional array of bigint.
+func (s *columnScanner) arrayLength(v columnValue) int {
 	if !v.binary {
-		return s.textArray(v)
+		return s.textArrayLength(v)
 	}
 	in := reader{rest: v.data}
 	dimensions := in.uint32()
 	in.take(8) // flag for nulls, and type of the elements
-	if dimensions == 0 && !in.short {
+	if dimensions == 0 && !in.truncated {
 		return 0
 	}
 	n := int(in.uint32())
 	in.take(4) // lower bound
 	// Each element has at least a length field.
-	if in.short || dimensions != 1 || n > len(in.rest)/4 {
+	if in.truncated || dimensions != 1 || n > len(in.rest)/4 {
 		s.fail("array", v)
 		return 0
 	}
 	return n
 }
 
-func (s *scanner) textArray(v value) int {
+func (s *columnScanner) textArrayLength(v columnValue) int {
 	inner, found := bytes.CutPrefix(v.data, []byte("{"))
 	inner, closed := bytes.CutSuffix(inner, []byte("}"))
 	if !found || !closed {
@@ -379,15 +379,15 @@ func (s *scanner) textArray(v value) int {
 }
 
 // firstElement returns the first element of an array of bigint, or 0 if the array is empty.
-func (s *scanner) firstElement(v value) int64 {
-	n := s.array(v)
+func (s *columnScanner) firstElement(v columnValue) int64 {
+	n := s.arrayLength(v)
 	if n == 0 {
 		return 0
 	}
 	if !v.binary {
 		element, _, _ := bytes.Cut(bytes.Trim(v.data, "{}"), []byte(","))
-		return s.integer(value{data: element})
+		return s.integer(columnValue{data: element})
 	}
 	in := reader{rest: v.data[20:]}
-	return s.integer(value{data: in.take(int(in.uint32())), binary: true})
+	return s.integer(columnValue{data: in.take(int(in.uint32())), binary: true})
 }

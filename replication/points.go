@@ -30,17 +30,17 @@ type PointsConfig struct {
 
 // Points changes the replication points of streams, and knows their members in this broker.
 type Points struct {
-	pool    *pgxpool.Pool
-	logger  *slog.Logger
-	broker  string
-	commits committer
-	scan    quiet.Scan // decides when to poll the cursors; only maintainLeases uses it
+	pool             *pgxpool.Pool
+	logger           *slog.Logger
+	broker           string
+	commits          committer
+	fullPollSchedule quiet.Scan // decides when to poll the cursors; only maintainLeases uses it
 
-	mu       sync.Mutex
-	members  map[*membership]struct{}
-	leaving  map[*membership][]*commit // departed members, with their final commits
-	wake     chan struct{}
-	progress chan struct{} // a member may have automatic commits to store
+	mu                sync.Mutex
+	members           map[*membership]struct{}
+	leaving           map[*membership][]*commit // departed members, with their final commits
+	wake              chan struct{}
+	autoCommitPending chan struct{} // a member may have automatic commits to store
 }
 
 // NewPoints returns the points of a database. Run renews the leases of their members.
@@ -53,11 +53,11 @@ func NewPoints(cfg PointsConfig) *Points {
 	}
 	return &Points{
 		pool: cfg.Pool, logger: cfg.Logger, broker: cfg.Broker,
-		commits:  committer{pool: cfg.Pool, logger: cfg.Logger},
-		members:  map[*membership]struct{}{},
-		leaving:  map[*membership][]*commit{},
-		wake:     make(chan struct{}, 1),
-		progress: make(chan struct{}, 1),
+		commits:           committer{pool: cfg.Pool, logger: cfg.Logger},
+		members:           map[*membership]struct{}{},
+		leaving:           map[*membership][]*commit{},
+		wake:              make(chan struct{}, 1),
+		autoCommitPending: make(chan struct{}, 1),
 	}
 }
 
@@ -78,11 +78,11 @@ func (p *Points) Declare(
 func (p *Points) DeclareMatching(
 	ctx context.Context, actor, stream, point string, partitions int, start eventstore.Start, match *spec.Match,
 ) (created bool, err error) {
-	if err := checkPoint(actor, stream, point); err != nil {
+	if err := validatePointArgs(actor, stream, point); err != nil {
 		return false, err
 	}
 	if partitions < 0 || partitions > MaxPartitions {
-		return false, invalid("partitions", "must be from 1 to %d", MaxPartitions)
+		return false, invalidFieldError("partitions", "must be from 1 to %d", MaxPartitions)
 	}
 	at, err := startArgs(start)
 	if err != nil {
@@ -91,7 +91,7 @@ func (p *Points) DeclareMatching(
 	var rule []byte
 	if match != nil {
 		if rule, err = json.Marshal(match); err != nil {
-			return false, invalid("match.headers", "must be a JSON object")
+			return false, invalidFieldError("match.headers", "must be a JSON object")
 		}
 	}
 	return queryOne[bool](ctx, p.pool, declarePointSQL, append([]any{stream, point, partitions}, append(at, actor, nullIfZero(string(rule)))...)...)
@@ -134,11 +134,11 @@ func (p *Points) CommitAs(
 	ctx context.Context, actor, stream, point string,
 	reader domain.Reader, generation eventstore.Position, lease eventstore.Lease, last eventstore.StreamPosition,
 ) error {
-	if err := checkPoint(actor, stream, point); err != nil {
+	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
 	}
 	if last.Offset < 0 {
-		return invalid("offset", "must not be negative")
+		return invalidFieldError("offset", "must not be negative")
 	}
 	id, err := queryStruct[streamID](ctx, p.pool, findStreamSQL, stream)
 	if err != nil {
@@ -151,7 +151,7 @@ func (p *Points) CommitAs(
 	return retryWhileAhead(ctx, func() error {
 		return p.commits.submit(ctx, &commit{
 			channel: id.Channel, stream: stream, point: point, partition: partition, lastOffset: last.Offset, epoch: last.Epoch,
-			lease: lease.Generation, actor: actor, generation: generation, reader: reader.Subscription,
+			lease: lease.Generation, actor: actor, generation: generation, subscriptionID: reader.Subscription,
 		})
 	})
 }
@@ -162,15 +162,15 @@ select leat_core.reset_point($1, $2, $3, $4, $5, nullif($6::bigint, 0), nullif($
 // Reset moves a point to any position, back or ahead. Subscriptions to the point end with point_moved. They continue at
 // the new position when their consumers reconnect.
 func (p *Points) Reset(ctx context.Context, actor, stream, point string, start eventstore.Start) error {
-	if err := checkPoint(actor, stream, point); err != nil {
+	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
 	}
 	at, err := startArgs(start)
 	if err != nil {
 		return err
 	}
-	p.flushOwn(ctx, stream, point) // store pending acks first, or the reset would log handled messages as skipped
-	return p.change(ctx, resetPointSQL, stream, point, append(at, actor)...)
+	p.flushLocalCommits(ctx, stream, point) // store pending acks first, or the reset would log handled messages as skipped
+	return p.execPointChange(ctx, resetPointSQL, stream, point, append(at, actor)...)
 }
 
 const alignPointSQL = `-- replication.alignPoint
@@ -179,10 +179,10 @@ select leat_core.align_point($1, $2, $3, $4, nullif($5, ''))`
 // Align resets a point to the offset at which its read model continues, unless the point's generation has changed, for
 // example by another reset. Unlike Reset, it does not record any messages as skipped on purpose.
 func (p *Points) Align(ctx context.Context, actor, stream, point string, generation eventstore.Position, to eventstore.Offset) error {
-	if err := checkPoint(actor, stream, point); err != nil {
+	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
 	}
-	return p.change(ctx, alignPointSQL, stream, point, generation, to, actor)
+	return p.execPointChange(ctx, alignPointSQL, stream, point, generation, to, actor)
 }
 
 const pausePointSQL = `-- replication.pausePoint
@@ -200,13 +200,13 @@ from altered a`
 // readers stay connected, and may commit. "" resumes the point. Other brokers follow within a
 // second.
 func (p *Points) Pause(ctx context.Context, actor, stream, point, reason string) error {
-	if err := checkPoint(actor, stream, point); err != nil {
+	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
 	}
-	if err := checkLabel("paused", reason); err != nil {
+	if err := validateLabel("paused", reason); err != nil {
 		return err
 	}
-	return p.change(ctx, pausePointSQL, stream, point, actor, reason)
+	return p.execPointChange(ctx, pausePointSQL, stream, point, actor, reason)
 }
 
 const deletePointSQL = `-- replication.deletePoint
@@ -214,15 +214,15 @@ select from leat_core.delete_point($1, $2, nullif($3, '')) d (existed) where d.e
 
 // Delete deletes a point. Subscriptions to the point end with point_not_found.
 func (p *Points) Delete(ctx context.Context, actor, stream, point string) error {
-	if err := checkPoint(actor, stream, point); err != nil {
+	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
 	}
-	return p.change(ctx, deletePointSQL, stream, point, actor)
+	return p.execPointChange(ctx, deletePointSQL, stream, point, actor)
 }
 
-// change runs a statement that returns a row if the point exists. Then it wakes Run, which
+// execPointChange runs a statement that returns a row if the point exists. Then it wakes Run, which
 // tells the members.
-func (p *Points) change(ctx context.Context, sql, stream, point string, args ...any) error {
+func (p *Points) execPointChange(ctx context.Context, sql, stream, point string, args ...any) error {
 	tag, err := p.pool.Exec(ctx, sql, append([]any{stream, point}, args...)...)
 	if err != nil {
 		return eventstore.FromPg(err)
@@ -247,42 +247,42 @@ var startKinds = map[eventstore.StartKind]string{
 func startArgs(s eventstore.Start) ([]any, error) {
 	kind, ok := startKinds[s.Kind]
 	if !ok {
-		return nil, invalid("from", "must be earliest, latest, an offset or a time")
+		return nil, invalidFieldError("from", "must be earliest, latest, an offset or a time")
 	}
 	if s.Offset < 0 {
-		return nil, invalid("from", "must not be negative")
+		return nil, invalidFieldError("from", "must not be negative")
 	}
 	if s.Epoch < 0 {
-		return nil, invalid("epoch", "must not be negative")
+		return nil, invalidFieldError("epoch", "must not be negative")
 	}
 	var at *time.Time
 	if s.Kind == eventstore.StartTime {
 		if y := s.Time.Year(); y < 1 || y > 9999 {
-			return nil, invalid("from", "must be a time from year 1 to 9999")
+			return nil, invalidFieldError("from", "must be a time from year 1 to 9999")
 		}
 		at = &s.Time
 	}
 	return []any{kind, s.Offset, at, s.Epoch}, nil
 }
 
-func checkPoint(actor, stream, point string) error {
+func validatePointArgs(actor, stream, point string) error {
 	if !eventstore.IsName(stream) {
-		return streamNotFound(stream)
+		return streamNotFoundError(stream)
 	}
 	if !eventstore.IsName(point) {
-		return invalid("point", eventstore.NameRule)
+		return invalidFieldError("point", eventstore.NameRule)
 	}
-	return checkLabel("actor", actor)
+	return validateLabel("actor", actor)
 }
 
-func checkLabel(field, s string) error {
+func validateLabel(field, s string) error {
 	if !eventstore.IsLabel(s) {
-		return invalid(field, eventstore.LabelRule)
+		return invalidFieldError(field, eventstore.LabelRule)
 	}
 	return nil
 }
 
-func invalid(field, format string, args ...any) *eventstore.Error {
+func invalidFieldError(field, format string, args ...any) *eventstore.Error {
 	e := eventstore.NewError(eventstore.InvalidField, format, args...)
 	e.Field = field
 	return e

@@ -50,15 +50,15 @@ select leat_core.make_publication('%s')`
 
 // publicationState is the result of the check.
 type publicationState struct {
-	fault   string // "": the publication is right
-	version string // "": there is no publication
+	misconfiguration string // "": the publication is right
+	version          string // "": there is no publication
 }
 
-// publish makes sure that the publication is right, and returns its version. It recreates the publication if an
+// ensurePublication makes sure that the publication is right, and returns its version. It recreates the publication if an
 // operator has dropped or altered it.
-func (s *session) publish(ctx context.Context) (version string, err error) {
-	was, err := s.publication(ctx)
-	if err != nil || was.fault == "" {
+func (s *session) ensurePublication(ctx context.Context) (version string, err error) {
+	was, err := s.queryPublication(ctx)
+	if err != nil || was.misconfiguration == "" {
 		return was.version, err
 	}
 	seen, _, _ := strings.Cut(was.version, ":")
@@ -66,17 +66,17 @@ func (s *session) publish(ctx context.Context) (version string, err error) {
 		return "", err
 	}
 	if was.version != "" {
-		s.tail.cfg.Logger.Warn("the publication was altered, and is recreated", "publication", Publication, "fault", was.fault)
+		s.tail.cfg.Logger.Warn("the publication was altered, and is recreated", "publication", Publication, "fault", was.misconfiguration)
 	}
-	now, err := s.publication(ctx)
-	if err == nil && now.fault != "" {
-		err = now.checkUnaltered()
+	now, err := s.queryPublication(ctx)
+	if err == nil && now.misconfiguration != "" {
+		err = now.alteredError()
 	}
 	return now.version, err
 }
 
-// publication checks the publication over the replication connection, before replication starts.
-func (s *session) publication(ctx context.Context) (state publicationState, err error) {
+// queryPublication checks the publication over the replication connection, before replication starts.
+func (s *session) queryPublication(ctx context.Context) (state publicationState, err error) {
 	results, err := s.conn.Exec(ctx, publicationStateSQL).ReadAll()
 	if err != nil {
 		return state, err
@@ -88,20 +88,20 @@ func (s *session) publication(ctx context.Context) (state publicationState, err 
 	return publicationState{string(row[0]), string(row[1])}, nil
 }
 
-func (p publicationState) checkUnaltered() error {
+func (p publicationState) alteredError() error {
 	switch {
 	case p.version == "":
 		return fmt.Errorf("the publication %s is gone", Publication)
-	case p.fault == "":
+	case p.misconfiguration == "":
 		return fmt.Errorf("the publication %s was altered or recreated", Publication)
 	default:
-		return fmt.Errorf("the publication %s was altered: %s", Publication, p.fault)
+		return fmt.Errorf("the publication %s was altered: %s", Publication, p.misconfiguration)
 	}
 }
 
-// watch ends the session when commits begin to wait for a standby, or when the publication has
+// watchServerConfig ends the session when commits begin to wait for a standby, or when the publication has
 // changed since the session began. Otherwise, the server might omit rows without an error.
-func (s *session) watch(ctx context.Context, end context.CancelCauseFunc) {
+func (s *session) watchServerConfig(ctx context.Context, end context.CancelCauseFunc) {
 	ticker := time.NewTicker(s.tail.cfg.WatchEvery)
 	defer ticker.Stop()
 	for {
@@ -110,21 +110,21 @@ func (s *session) watch(ctx context.Context, end context.CancelCauseFunc) {
 			return
 		case <-ticker.C:
 		}
-		now := publicationState{version: s.published}
+		now := publicationState{version: s.publicationVersion}
 		asking, cancel := context.WithTimeout(ctx, connectTimeout)
-		err := awaitsStandby(asking, s.tail.cfg.Pool)
-		if err == nil && s.published != "" {
-			err = s.tail.cfg.Pool.QueryRow(asking, publicationStateSQL).Scan(&now.fault, &now.version)
+		err := checkNoSyncStandby(asking, s.tail.cfg.Pool)
+		if err == nil && s.publicationVersion != "" {
+			err = s.tail.cfg.Pool.QueryRow(asking, publicationStateSQL).Scan(&now.misconfiguration, &now.version)
 		}
 		cancel()
 		switch {
-		case errors.Is(err, errAwaitsStandby):
+		case errors.Is(err, errSyncStandbyConfigured):
 			end(err)
 			return
 		case err != nil:
 			s.tail.cfg.Logger.Debug("look at the publication", "error", err) // the next poll retries
-		case now.version != s.published || now.fault != "":
-			end(now.checkUnaltered())
+		case now.version != s.publicationVersion || now.misconfiguration != "":
+			end(now.alteredError())
 			return
 		}
 	}

@@ -21,7 +21,7 @@ func (h *Hub) failAfterRestore(ctx context.Context, r *ring) error {
 		return err
 	}
 	e.Cause = errRestored
-	h.forget(r)
+	h.removeRing(r)
 	r.fail(e)
 	return nil
 }
@@ -39,4 +39,4 @@ func resubscribeError(stream string) *eventstore.Error {
 }
 
 // endedByDataLoss reports whether a ring has ended because the database may have lost its messages.
-func endedByDataLoss(err error) bool { return isAhead(err) || errors.Is(err, errRestored) }
+func endedByDataLoss(err error) bool { return isOffsetAhead(err) || errors.Is(err, errRestored) }

@@ -12,32 +12,32 @@ import (
 // background worker loads its message from the log table. Subscriptions can read only up to the first empty slot, whose
 // offset is in the ready field.
 type ring struct {
-	channel eventstore.ChannelID
-	name    string
-	epoch   eventstore.Position // stream epoch of the ring's messages and subscriptions
-	limits  ringLimits
-	total   *atomic.Int64 // bytes of all rings of the hub
-	ended   chan struct{} // closed when err is set
+	channel       eventstore.ChannelID
+	name          string
+	epoch         eventstore.Position // stream epoch of the ring's messages and subscriptions
+	limits        ringLimits
+	allRingsBytes *atomic.Int64 // bytes of all rings of the hub
+	ended         chan struct{} // closed when err is set
 
-	delivered *atomic.Int64 // the stream's entry in Hub.deliveries
+	delivered *atomic.Int64 // the stream's entry in Hub.deliveredByStream
 
-	mu               sync.RWMutex
-	slots            []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
-	base             eventstore.Offset
-	ready            eventstore.Offset
-	end              eventstore.Offset
-	bytes            int
-	hasOffsets       bool              // the ring knows an offset, so base, ready and end are valid
-	syncedGeneration int               // value of Hub.generation when the stream's end offset was last queried
-	first            eventstore.Offset // the stream's first offset, as far as known
-	closed           bool              // the stream is closed, and ends at the offset in final
-	final            eventstore.Offset
-	err              *eventstore.Error // why the ring ended
-	wake             chan struct{}     // closed when there are more messages; nil while no subscription waits
-	lastWrite        int64             // the hub's count of flushes when the ring last got messages
-	lagging          bool              // at the last poll, the ring lagged behind the stream
-	invisible        invisibleRange
-	lastDelivered    deliveredRow // newest log row with a message that was, or will be, delivered
+	mu                  sync.RWMutex
+	slots               []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
+	base                eventstore.Offset
+	readableEnd         eventstore.Offset
+	end                 eventstore.Offset
+	bytes               int
+	hasOffsets          bool              // the ring knows an offset, so base, ready and end are valid
+	syncedGeneration    int               // value of Hub.generation when the stream's end offset was last queried
+	streamFirstOffset   eventstore.Offset // the stream's first offset, as far as known
+	streamClosed        bool              // the stream is closed, and ends at the offset in final
+	closedAtOffset      eventstore.Offset
+	err                 *eventstore.Error // why the ring ended
+	wake                chan struct{}     // closed when there are more messages; nil while no subscription waits
+	lastWriteFlushCount int64             // the hub's count of flushes when the ring last got messages
+	lagging             bool              // at the last poll, the ring lagged behind the stream
+	invisible           invisibleRange
+	lastDelivered       deliveredRow // newest log row with a message that was, or will be, delivered
 
 	// Only the tail's goroutine uses these fields. staged has the messages since the last
 	// flush.
@@ -46,11 +46,11 @@ type ring struct {
 
 	// The hub's mutex protects these fields.
 	subscribers int
-	queued      bool // the ring's missing messages are being loaded, or are queued for that
+	fillQueued  bool // the ring's missing messages are being loaded, or are queued for that
 
-	backoff time.Duration // retry delay of the worker that fills the ring
+	fillBackoff time.Duration // retry delay of the worker that fills the ring
 
-	// Only Hub.watch uses these fields.
+	// Only Hub.pollStreamsLoop uses these fields.
 	matchedDatabase   bool // at the last poll, the end offset and last delivered row matched the database
 	checkedGeneration int  // value of Hub.generation when the ring was last compared with the database
 }
@@ -72,7 +72,7 @@ func (r *ring) put(messages []*eventstore.StreamMessage) {
 		}
 		r.set(m)
 	}
-	r.advance()
+	r.advanceReadableEnd()
 	r.trim(r.limits.bytes)
 }
 
@@ -82,11 +82,11 @@ func (r *ring) extend(end eventstore.Offset) {
 	switch {
 	case r.err != nil:
 	case !r.hasOffsets:
-		r.base, r.ready, r.end, r.hasOffsets = end, end, end, true
+		r.base, r.readableEnd, r.end, r.hasOffsets = end, end, end, true
 	case end <= r.end:
 	case end-r.end >= eventstore.Offset(r.limits.messages):
 		r.evict(r.end)
-		r.base, r.ready, r.end = end, end, end
+		r.base, r.readableEnd, r.end = end, end, end
 	default:
 		r.grow(end)
 	}
@@ -124,13 +124,13 @@ func (r *ring) set(m *eventstore.StreamMessage) {
 
 func (r *ring) addBytes(bytes int) {
 	r.bytes += bytes
-	r.total.Add(int64(bytes))
+	r.allRingsBytes.Add(int64(bytes))
 }
 
-// advance extends the contiguous range of readable messages, which ends at r.ready, up to the first empty slot.
-func (r *ring) advance() {
-	for r.ready < r.end && *r.slot(r.ready) != nil {
-		r.ready++
+// advanceReadableEnd extends the contiguous range of readable messages, which ends at r.ready, up to the first empty slot.
+func (r *ring) advanceReadableEnd() {
+	for r.readableEnd < r.end && *r.slot(r.readableEnd) != nil {
+		r.readableEnd++
 	}
 }
 
@@ -143,9 +143,9 @@ func (r *ring) evict(base eventstore.Offset) {
 			*slot = nil
 		}
 	}
-	if r.ready < r.base {
-		r.ready = r.base
-		r.advance()
+	if r.readableEnd < r.base {
+		r.readableEnd = r.base
+		r.advanceReadableEnd()
 	}
 }
 
@@ -159,14 +159,14 @@ func (r *ring) trim(bytes int) {
 	}
 }
 
-// apply changes the ring under its mutex. It wakes the waiting subscriptions if the change
+// updateAndWake changes the ring under its mutex. It wakes the waiting subscriptions if the change
 // concerns them.
-func (r *ring) apply(change func()) {
+func (r *ring) updateAndWake(change func()) {
 	r.mu.Lock()
-	ready, base, closed := r.ready, r.base, r.closed
+	ready, base, closed := r.readableEnd, r.base, r.streamClosed
 	change()
 	var wake chan struct{}
-	if r.ready != ready || r.base != base || r.closed != closed || r.err != nil {
+	if r.readableEnd != ready || r.base != base || r.streamClosed != closed || r.err != nil {
 		wake, r.wake = r.wake, nil
 	}
 	r.mu.Unlock()
@@ -183,7 +183,7 @@ func (r *ring) hasHoles() bool {
 
 // fail ends the ring with an error.
 func (r *ring) fail(err *eventstore.Error) {
-	r.apply(func() {
+	r.updateAndWake(func() {
 		if r.err == nil {
 			r.err = err
 			close(r.ended)
@@ -199,27 +199,27 @@ func (r *ring) firstHole() (from, to eventstore.Offset, before *eventstore.Strea
 	if r.err != nil {
 		return r.end, r.end, nil
 	}
-	for to = r.ready; to < r.end && *r.slot(to) == nil; to++ {
+	for to = r.readableEnd; to < r.end && *r.slot(to) == nil; to++ {
 		continue
 	}
-	if r.ready > r.base {
-		before = *r.slot(r.ready - 1)
+	if r.readableEnd > r.base {
+		before = *r.slot(r.readableEnd - 1)
 	}
-	return r.ready, to, before
+	return r.readableEnd, to, before
 }
 
-// span describes which messages a ring has.
-type span struct {
-	base, end eventstore.Offset // end is the offset after the last known commit
-	first     eventstore.Offset // the stream's first offset
-	closed    bool              // the stream is closed, and ends at the offset in final
-	final     eventstore.Offset
-	wake      <-chan struct{} // closed when there are more messages; nil if there are messages now
+// ringBounds describes which messages a ring has.
+type ringBounds struct {
+	base, end         eventstore.Offset // end is the offset after the last known commit
+	streamFirstOffset eventstore.Offset // the stream's first offset
+	streamClosed      bool              // the stream is closed, and ends at the offset in final
+	closedAtOffset    eventstore.Offset
+	wake              <-chan struct{} // closed when there are more messages; nil if there are messages now
 }
 
 // read returns messages from offset n on, at most room of them. If it returns none, either
 // n lies before the ring, or the caller can wait for wake.
-func (r *ring) read(n eventstore.Offset, room int) ([]*eventstore.StreamMessage, span, error) {
+func (r *ring) read(n eventstore.Offset, room int) ([]*eventstore.StreamMessage, ringBounds, error) {
 	r.mu.RLock()
 	messages, s, err := r.readLocked(n, room)
 	s.wake = r.wake
@@ -240,15 +240,15 @@ func (r *ring) read(n eventstore.Offset, room int) ([]*eventstore.StreamMessage,
 	return messages, s, err
 }
 
-func (r *ring) readLocked(n eventstore.Offset, room int) (messages []*eventstore.StreamMessage, s span, err error) {
-	s = r.spanLocked()
+func (r *ring) readLocked(n eventstore.Offset, room int) (messages []*eventstore.StreamMessage, s ringBounds, err error) {
+	s = r.boundsLocked()
 	if r.err != nil {
 		return nil, s, r.err
 	}
 	count, bytes := 0, 0
-	for o := n; o >= r.base && o < r.ready && count < room; o++ {
+	for o := n; o >= r.base && o < r.readableEnd && count < room; o++ {
 		m := *r.slot(o)
-		if bytes += len(m.Payload) + len(m.Headers); count > 0 && bytes > batchBytes {
+		if bytes += len(m.Payload) + len(m.Headers); count > 0 && bytes > maxBatchBytes {
 			break
 		}
 		count++
@@ -262,14 +262,14 @@ func (r *ring) readLocked(n eventstore.Offset, room int) (messages []*eventstore
 	return messages, s, nil
 }
 
-func (r *ring) span() span {
+func (r *ring) bounds() ringBounds {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.spanLocked()
+	return r.boundsLocked()
 }
 
-func (r *ring) spanLocked() span {
-	return span{base: r.base, end: r.end, first: r.first, closed: r.closed, final: r.final}
+func (r *ring) boundsLocked() ringBounds {
+	return ringBounds{base: r.base, end: r.end, streamFirstOffset: r.streamFirstOffset, streamClosed: r.streamClosed, closedAtOffset: r.closedAtOffset}
 }
 
 // endError returns the error that ended the ring, or nil.

@@ -12,7 +12,7 @@ import (
 
 // newRing returns a ring without a hub.
 func newRing(limits ringLimits) *ring {
-	return &ring{limits: limits, total: new(atomic.Int64), ended: make(chan struct{})}
+	return &ring{limits: limits, allRingsBytes: new(atomic.Int64), ended: make(chan struct{})}
 }
 
 // G7: a ring gets messages in any order, with gaps and duplicates. It returns only contiguous offsets, stays within its
@@ -34,21 +34,21 @@ func TestG7RingIsContiguous(t *testing.T) {
 					messages = append(messages, &eventstore.StreamMessage{Offset: o, Payload: make([]byte, rapid.IntRange(0, 500).Draw(t, "size"))})
 					end, anchored = max(end, o+1), true
 				}
-				r.apply(func() { r.put(messages) })
+				r.updateAndWake(func() { r.put(messages) })
 			},
 			"extend": func(t *rapid.T) {
 				o := offset("end")
 				end, anchored = max(end, o), true
-				r.apply(func() { r.extend(o) })
+				r.updateAndWake(func() { r.extend(o) })
 			},
 			"trim": func(t *rapid.T) {
-				r.apply(func() { r.trim(rapid.IntRange(0, 10_000).Draw(t, "bytes")) })
+				r.updateAndWake(func() { r.trim(rapid.IntRange(0, 10_000).Draw(t, "bytes")) })
 			},
 			"": func(t *rapid.T) {
-				require.True(t, r.base <= r.ready && r.ready <= r.end)
+				require.True(t, r.base <= r.readableEnd && r.readableEnd <= r.end)
 				require.LessOrEqual(t, int(r.end-r.base), limits.messages)
 				require.LessOrEqual(t, r.bytes, limits.bytes)
-				require.Equal(t, int64(r.bytes), r.total.Load())
+				require.Equal(t, int64(r.bytes), r.allRingsBytes.Load())
 				if anchored {
 					require.Equal(t, end, r.end)
 				}
@@ -61,11 +61,11 @@ func TestG7RingIsContiguous(t *testing.T) {
 				}
 				require.Equal(t, r.bytes, bytes)
 				from, to, _ := r.firstHole()
-				require.Equal(t, r.ready, from)
-				require.Equal(t, r.ready < r.end, from < to)
+				require.Equal(t, r.readableEnd, from)
+				require.Equal(t, r.readableEnd < r.end, from < to)
 				messages, s, err := r.read(r.base, limits.messages)
 				require.NoError(t, err)
-				require.Len(t, messages, int(r.ready-r.base))
+				require.Len(t, messages, int(r.readableEnd-r.base))
 				require.Equal(t, len(messages) == 0, s.wake != nil)
 				for i, m := range messages {
 					require.Equal(t, r.base+eventstore.Offset(i), m.Offset)
@@ -79,21 +79,21 @@ func TestG7RingIsContiguous(t *testing.T) {
 func TestRingWakes(t *testing.T) {
 	t.Parallel()
 	r := newRing(ringLimits{messages: 10, bytes: 1 << 20})
-	r.apply(func() { r.extend(5) })
+	r.updateAndWake(func() { r.extend(5) })
 	_, s, err := r.read(5, 1)
 	require.NoError(t, err)
 	_, same, err := r.read(6, 1)
 	require.NoError(t, err)
 	require.Equal(t, s.wake, same.wake, "all share one")
-	r.apply(func() { r.extend(6) })
+	r.updateAndWake(func() { r.extend(6) })
 	require.NotNil(t, r.wake, "an empty slot wakes nobody")
-	r.apply(func() { r.put([]*eventstore.StreamMessage{{Offset: 5}}) })
+	r.updateAndWake(func() { r.put([]*eventstore.StreamMessage{{Offset: 5}}) })
 	<-s.wake
 	_, s, err = r.read(6, 1)
 	require.NoError(t, err)
-	r.fail(shuttingDown())
+	r.fail(shuttingDownError())
 	<-s.wake
 	<-r.ended
 	_, _, err = r.read(5, 1)
-	require.ErrorIs(t, err, shuttingDown())
+	require.ErrorIs(t, err, shuttingDownError())
 }

@@ -21,11 +21,11 @@ import (
 )
 
 const (
-	// readBuffer is the most that one system call reads.
-	readBuffer = 64 << 10
-	// flushAfter is the number of messages after which the session flushes, although the
+	// readBufferBytes is the most that one system call reads.
+	readBufferBytes = 64 << 10
+	// maxUnflushedMessages is the number of messages after which the session flushes, although the
 	// socket has more.
-	flushAfter = 500
+	maxUnflushedMessages = 500
 	// writeTimeout is the timeout for writing a status update, which fits into any socket buffer.
 	writeTimeout = 10 * time.Second
 	// closeTimeout is the timeout for closing the connection gracefully.
@@ -38,18 +38,18 @@ type session struct {
 	conn    *pgconn.PgConn
 	decoder decoder
 	slot    string
-	// published is the version of the publication, or "" if the decoder needs no
+	// publicationVersion is the version of the publication, or "" if the decoder needs no
 	// publication.
-	published string
+	publicationVersion string
 
-	wire          io.Reader    // the raw, unbuffered connection
-	stopReason    func() error // returns why the session has to stop; nil before the replication starts
-	statusDueAt   time.Time    // when the next status update is due
-	lastNeeded    time.Time    // when the broker last needed the WAL (see TailConfig.Wanted)
-	lastReceived  time.Time    // when the server last sent data
-	received      pglogrepl.LSN
-	unflushed     int  // number of messages since the last flush
-	inTransaction bool // the session is inside a transaction that has more rows
+	rawReader       io.Reader    // the raw, unbuffered connection
+	stopReason      func() error // returns why the session has to stop; nil before the replication starts
+	statusDueAt     time.Time    // when the next status update is due
+	walLastNeededAt time.Time    // when the broker last needed the WAL (see TailConfig.Wanted)
+	lastReceived    time.Time    // when the server last sent data
+	receivedLSN     pglogrepl.LSN
+	unflushed       int  // number of messages since the last flush
+	inTransaction   bool // the session is inside a transaction that has more rows
 }
 
 // openSession connects and starts the replication.
@@ -61,7 +61,7 @@ func openSession(ctx context.Context, t *Tail, config *pgconn.Config) (_ *sessio
 	if err := s.connect(ctx, config); err != nil {
 		return nil, err
 	}
-	if err := s.prepare(ctx); err != nil {
+	if err := s.startReplication(ctx); err != nil {
 		s.close()
 		return nil, err
 	}
@@ -70,8 +70,8 @@ func openSession(ctx context.Context, t *Tail, config *pgconn.Config) (_ *sessio
 
 func (s *session) connect(ctx context.Context, config *pgconn.Config) (err error) {
 	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
-		s.wire = r
-		return pgproto3.NewFrontend(bufio.NewReaderSize(s, readBuffer), w)
+		s.rawReader = r
+		return pgproto3.NewFrontend(bufio.NewReaderSize(s, readBufferBytes), w)
 	}
 	if s.conn, err = pgconn.ConnectConfig(ctx, config); err != nil {
 		return fmt.Errorf("connect: %w", err)
@@ -79,18 +79,18 @@ func (s *session) connect(ctx context.Context, config *pgconn.Config) (err error
 	return nil
 }
 
-// prepare makes the publication and the slot, and starts the replication.
-func (s *session) prepare(ctx context.Context) error {
+// startReplication makes the publication and the slot, and starts the replication.
+func (s *session) startReplication(ctx context.Context) error {
 	asking, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	if err := awaitsStandby(asking, s.tail.cfg.Pool); err != nil {
+	if err := checkNoSyncStandby(asking, s.tail.cfg.Pool); err != nil {
 		return err
 	}
 	if s.tail.cfg.Decoder == PgOutput {
 		publishing, cancel := context.WithTimeout(ctx, connectTimeout)
 		defer cancel()
 		var err error
-		if s.published, err = s.publish(publishing); err != nil {
+		if s.publicationVersion, err = s.ensurePublication(publishing); err != nil {
 			return fmt.Errorf("make publication %s: %w", Publication, err)
 		}
 	}
@@ -116,12 +116,12 @@ func (s *session) stream(ctx context.Context) error {
 	defer watching.Wait()
 	defer end(nil)
 	defer s.flush()
-	watching.Go(func() { s.watch(ctx, end) })
+	watching.Go(func() { s.watchServerConfig(ctx, end) })
 	s.stopReason = func() error { return context.Cause(ctx) }
-	s.lastReceived, s.lastNeeded = time.Now(), time.Now()
+	s.lastReceived, s.walLastNeededAt = time.Now(), time.Now()
 	// This ends a read that waits for data.
 	defer context.AfterFunc(ctx, func() { _ = s.conn.Conn().SetReadDeadline(time.Unix(1, 0)) })()
-	if err := s.report(false); err != nil {
+	if err := s.sendStandbyStatus(false); err != nil {
 		return err
 	}
 	frontend := s.conn.Frontend()
@@ -158,12 +158,12 @@ func (s *session) handleMessage(data []byte) error {
 		if err := s.decoder.decode(data[walHeader:], s); err != nil {
 			return err
 		}
-		s.confirm(binary.BigEndian.Uint64(data[1:]))
+		s.recordReceivedLSN(binary.BigEndian.Uint64(data[1:]))
 		return nil
 	case len(data) == keepaliveLength && data[0] == pglogrepl.PrimaryKeepaliveMessageByteID:
-		s.confirm(binary.BigEndian.Uint64(data[1:]))
+		s.recordReceivedLSN(binary.BigEndian.Uint64(data[1:]))
 		if data[keepaliveLength-1] == 1 {
-			return s.report(false)
+			return s.sendStandbyStatus(false)
 		}
 		return nil
 	default:
@@ -171,19 +171,19 @@ func (s *session) handleMessage(data []byte) error {
 	}
 }
 
-// confirm records the received LSN. It does not wait for subscribers, because they can fall back to the log table.
-func (s *session) confirm(lsn uint64) {
-	if s.received < pglogrepl.LSN(lsn) {
-		s.received = pglogrepl.LSN(lsn)
-		s.tail.received.Store(lsn)
+// recordReceivedLSN records the received LSN. It does not wait for subscribers, because they can fall back to the log table.
+func (s *session) recordReceivedLSN(lsn uint64) {
+	if s.receivedLSN < pglogrepl.LSN(lsn) {
+		s.receivedLSN = pglogrepl.LSN(lsn)
+		s.tail.receivedLSN.Store(lsn)
 	}
 }
 
-// report sends a standby status update with the received LSN.
-func (s *session) report(ask bool) error {
+// sendStandbyStatus sends a standby status update with the received LSN.
+func (s *session) sendStandbyStatus(ask bool) error {
 	s.statusDueAt = time.Now().Add(s.tail.cfg.StatusEvery)
 	_ = s.conn.Conn().SetWriteDeadline(time.Now().Add(writeTimeout)) // a write on a closed connection returns the same error
-	received := s.received
+	received := s.receivedLSN
 	err := pglogrepl.SendStandbyStatusUpdate(context.Background(), s.conn, pglogrepl.StandbyStatusUpdate{
 		WALWritePosition: received, WALFlushPosition: received, WALApplyPosition: received, ReplyRequested: ask,
 	})
@@ -199,7 +199,7 @@ func (s *session) report(ask bool) error {
 // get a batch in pieces.
 func (s *session) Read(buffer []byte) (int, error) {
 	if s.stopReason == nil {
-		return s.wire.Read(buffer)
+		return s.rawReader.Read(buffer)
 	}
 	if !s.inTransaction {
 		s.flush()
@@ -216,7 +216,7 @@ func (s *session) Read(buffer []byte) (int, error) {
 		if err := s.stopReason(); err != nil {
 			return 0, err
 		}
-		n, err := s.wire.Read(buffer)
+		n, err := s.rawReader.Read(buffer)
 		if n > 0 {
 			s.lastReceived = time.Now()
 		}
@@ -233,11 +233,11 @@ func (s *session) checkConnection(now time.Time) error {
 		return fmt.Errorf("the server has been silent for %v", silence.Round(time.Millisecond))
 	}
 	if s.tail.cfg.Wanted() {
-		s.lastNeeded = now
-	} else if now.Sub(s.lastNeeded) >= s.tail.cfg.Linger {
+		s.walLastNeededAt = now
+	} else if now.Sub(s.walLastNeededAt) >= s.tail.cfg.Linger {
 		return errNoStreamReaders
 	}
-	return s.report(silence >= s.tail.cfg.StatusEvery)
+	return s.sendStandbyStatus(silence >= s.tail.cfg.StatusEvery)
 }
 
 // Within delays the flush until all rows of a transaction have arrived.
@@ -262,7 +262,7 @@ func (s *session) Batch(channel eventstore.ChannelID, first eventstore.Offset, n
 
 func (s *session) countAndMaybeFlush() {
 	s.unflushed++
-	if s.unflushed >= flushAfter {
+	if s.unflushed >= maxUnflushedMessages {
 		s.flush()
 	}
 }
@@ -278,7 +278,7 @@ func (s *session) flush() {
 // making the slot, the connection sends a cancel request by itself.
 func (s *session) close() {
 	if !s.conn.IsClosed() {
-		s.leave()
+		s.sendTerminate()
 	}
 	closing, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
@@ -289,9 +289,9 @@ func (s *session) close() {
 	}
 }
 
-// leave ends the connection in an orderly way. The server closes its side after it has
+// sendTerminate ends the connection in an orderly way. The server closes its side after it has
 // dropped the slot.
-func (s *session) leave() {
+func (s *session) sendTerminate() {
 	wire := s.conn.Conn()
 	if err := wire.SetDeadline(time.Now().Add(closeTimeout)); err != nil {
 		return

@@ -37,7 +37,7 @@ func (s *session) createSlot(ctx context.Context) error {
 	cancel(nil)
 	<-watched
 	if err == nil {
-		s.received, err = pglogrepl.ParseLSN(made.ConsistentPoint)
+		s.receivedLSN, err = pglogrepl.ParseLSN(made.ConsistentPoint)
 	}
 	return err
 }
@@ -98,22 +98,22 @@ func (s *session) blockingTransaction(ctx context.Context) (string, error) {
 	return "the slot waits for the end of a transaction: " + holders[0].String(), nil
 }
 
-var errAwaitsStandby = errors.New("commits wait for a synchronous standby (synchronous_standby_names), and the write-ahead log shows them before")
+var errSyncStandbyConfigured = errors.New("commits wait for a synchronous standby (synchronous_standby_names), and the write-ahead log shows them before")
 
-const awaitsStandbySQL = `-- replication.awaitsStandby
+const syncStandbyNamesSQL = `-- replication.awaitsStandby
 select current_setting('synchronous_standby_names')`
 
-// awaitsStandby returns errAwaitsStandby if synchronous replication is configured, which makes tailing the WAL unsafe.
+// checkNoSyncStandby returns errSyncStandbyConfigured if synchronous replication is configured, which makes tailing the WAL unsafe.
 // A message appears in the WAL before the standby has it, so a failover could lose a message that subscribers have
 // already received. The log table shows it only once the standby has it.
 //
 // Also, with synchronous_standby_names = '*' the tail itself would count as a standby. Its status updates would then
 // confirm commits that the real standby lacks.
-func awaitsStandby(ctx context.Context, pool *pgxpool.Pool) error {
+func checkNoSyncStandby(ctx context.Context, pool *pgxpool.Pool) error {
 	var names string
-	err := pool.QueryRow(ctx, awaitsStandbySQL).Scan(&names)
+	err := pool.QueryRow(ctx, syncStandbyNamesSQL).Scan(&names)
 	if err == nil && names != "" {
-		return errAwaitsStandby
+		return errSyncStandbyConfigured
 	}
 	return err
 }

@@ -50,7 +50,7 @@ func (h *Hub) findStart(
 func retryWhileAhead(ctx context.Context, try func() error) (err error) {
 	for range offsetAheadAttempts {
 		err = eventstore.FromPg(try())
-		if !isAhead(err) {
+		if !isOffsetAhead(err) {
 			return err
 		}
 		select {
@@ -62,29 +62,31 @@ func retryWhileAhead(ctx context.Context, try func() error) (err error) {
 	return err
 }
 
-func isAhead(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.OffsetAhead}) }
+func isOffsetAhead(err error) bool {
+	return errors.Is(err, &eventstore.Error{Code: eventstore.OffsetAhead})
+}
 
 // checkNotAhead refuses an offset after the known end of the stream.
 func (s *Subscription) checkNotAhead(offset eventstore.Offset) error {
-	if end := max(s.position(), s.ring.span().end); offset >= end {
-		return offsetAhead(s.stream.name, offset, s.positionAt(end))
+	if end := max(s.nextOffset(), s.ring.bounds().end); offset >= end {
+		return offsetAheadError(s.stream.name, offset, s.positionAt(end))
 	}
 	return nil
 }
 
-// awaitVerified waits until the hub has verified that the log still has the delivered messages. After a restore or a promotion,
+// awaitRingSynced waits until the hub has verified that the log still has the delivered messages. After a restore or a promotion,
 // a commit could otherwise skip different messages that now have these offsets.
-func (s *Subscription) awaitVerified(ctx context.Context) error {
+func (s *Subscription) awaitRingSynced(ctx context.Context) error {
 	backoff := supervise.Backoff{Min: visibilityBackoff.Min, Max: retryBackoff.Max}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		if err := s.ring.endError(); endedByDataLoss(err) {
-			return s.endedBy(err)
+			return s.translateRingError(err)
 		}
 		generation, _ := s.hub.tailState()
 		if s.ring.isSynced(generation) {
 			return nil
 		}
-		if err := s.hub.sync(ctx, s.ring, s.stream.name); err != nil && !transient(err) && !endedByDataLoss(err) {
+		if err := s.hub.syncRing(ctx, s.ring, s.stream.name); err != nil && !isRetryableReadError(err) && !endedByDataLoss(err) {
 			return eventstore.FromPg(err)
 		} else if err == nil && s.ring.isSynced(generation) {
 			return nil
@@ -99,7 +101,7 @@ func (s *Subscription) awaitVerified(ctx context.Context) error {
 	}
 }
 
-func offsetAhead(name string, n eventstore.Offset, end eventstore.StreamPosition) *eventstore.Error {
+func offsetAheadError(name string, n eventstore.Offset, end eventstore.StreamPosition) *eventstore.Error {
 	e := eventstore.NewError(eventstore.OffsetAhead, "Stream %s ends before offset %d; %d is ahead.", name, end.Offset, n)
 	e.Resume = &end
 	return e

@@ -79,7 +79,7 @@ func (t *Tail) State() State {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	state := t.state
-	state.Received = pglogrepl.LSN(t.received.Load())
+	state.Received = pglogrepl.LSN(t.receivedLSN.Load())
 	return state
 }
 
@@ -99,7 +99,7 @@ var permanentCodes = map[string]bool{
 }
 
 func isPermanent(err error) bool {
-	if errors.Is(err, errAwaitsStandby) {
+	if errors.Is(err, errSyncStandbyConfigured) {
 		return true
 	}
 	pg, ok := errors.AsType[*pgconn.PgError](err)

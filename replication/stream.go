@@ -12,17 +12,17 @@ import (
 
 // streamState describes a stream as it is in the table.
 type streamState struct {
-	channel         eventstore.ChannelID
-	name            string
-	kind            string
-	epoch           eventstore.Position
-	deleted         bool
-	first           eventstore.Offset
-	end             eventstore.Offset
-	successor       eventstore.Position // epoch of a new stream that has reused this stream's name, or 0
-	resume          eventstore.Offset   // first offset of the new stream that has reused the name
-	hasDeliveredRow bool                // the log still has the last delivered row (the mark)
-	closed          bool                // there will be no messages after end
+	channel              eventstore.ChannelID
+	name                 string
+	kind                 string
+	epoch                eventstore.Position
+	deleted              bool
+	first                eventstore.Offset
+	end                  eventstore.Offset
+	successorEpoch       eventstore.Position // epoch of a new stream that has reused this stream's name, or 0
+	successorFirstOffset eventstore.Offset   // first offset of the new stream that has reused the name
+	hasDeliveredRow      bool                // the log still has the last delivered row (the mark)
+	closed               bool                // there will be no messages after end
 }
 
 // goneError returns why the stream cannot be read any more, or nil.
@@ -30,32 +30,32 @@ func (s *streamState) goneError() *eventstore.Error {
 	switch {
 	case !s.deleted:
 		return nil
-	case s.successor == 0:
-		return streamNotFound(s.name)
+	case s.successorEpoch == 0:
+		return streamNotFoundError(s.name)
 	default:
-		return epochChanged(s.name, eventstore.StreamPosition{Epoch: s.successor, Offset: s.resume})
+		return epochChangedError(s.name, eventstore.StreamPosition{Epoch: s.successorEpoch, Offset: s.successorFirstOffset})
 	}
 }
 
-func streamNotFound(name string) *eventstore.Error {
+func streamNotFoundError(name string) *eventstore.Error {
 	return eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", name)
 }
 
-func epochChanged(name string, resume eventstore.StreamPosition) *eventstore.Error {
+func epochChangedError(name string, resume eventstore.StreamPosition) *eventstore.Error {
 	e := eventstore.NewError(eventstore.EpochChanged,
 		"The stream %q was deleted and declared again: its offsets belong to other messages now.", name)
 	e.Resume = &resume
 	return e
 }
 
-func offsetGone(name string, n eventstore.Offset, resume eventstore.StreamPosition) *eventstore.Error {
+func offsetGoneError(name string, n eventstore.Offset, resume eventstore.StreamPosition) *eventstore.Error {
 	e := eventstore.NewError(eventstore.OffsetGone,
 		"The stream %q keeps messages from offset %d on; %d was trimmed.", name, resume.Offset, n)
 	e.Resume = &resume
 	return e
 }
 
-func streamClosed(name string, end eventstore.StreamPosition) *eventstore.Error {
+func streamClosedError(name string, end eventstore.StreamPosition) *eventstore.Error {
 	e := eventstore.NewError(eventstore.StreamIsClosed, "The stream %q is closed: it ends at offset %d.", name, end.Offset)
 	e.Resume = &end
 	return e
@@ -100,14 +100,14 @@ func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, mar
 			positions, rowsAt, times = append(positions, nil), append(rowsAt, nil), append(times, nil)
 			continue
 		}
-		positions, rowsAt, times = append(positions, new(int64(m.position))), append(rowsAt, new(int64(m.row))), append(times, new(m.at))
+		positions, rowsAt, times = append(positions, new(int64(m.position))), append(rowsAt, new(int64(m.rowStartOffset))), append(times, new(m.at))
 	}
 	rows, err := pool.Query(ctx, streamStatesSQL, channels, positions, rowsAt, times)
 	if err != nil {
 		return nil, err
 	}
 	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (s streamState, err error) {
-		err = row.Scan(&s.channel, &s.name, &s.kind, &s.epoch, &s.deleted, &s.first, &s.end, &s.successor, &s.resume, &s.hasDeliveredRow, &s.closed)
+		err = row.Scan(&s.channel, &s.name, &s.kind, &s.epoch, &s.deleted, &s.first, &s.end, &s.successorEpoch, &s.successorFirstOffset, &s.hasDeliveredRow, &s.closed)
 		return s, err
 	})
 }
@@ -120,7 +120,7 @@ func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel ev
 	case err != nil:
 		return s, err
 	case len(states) == 0:
-		return s, streamNotFound(name)
+		return s, streamNotFoundError(name)
 	}
 	s = states[0]
 	if gone := s.goneError(); gone != nil {

@@ -11,10 +11,10 @@ import (
 	"leat/eventstore/streamlog"
 )
 
-// batchMessages and batchBytes are the size limits of a batch. A single message may be larger.
+// maxBatchMessages and maxBatchBytes are the size limits of a batch. A single message may be larger.
 const (
-	batchMessages = 500
-	batchBytes    = 512 << 10
+	maxBatchMessages = 500
+	maxBatchBytes    = 512 << 10
 )
 
 // ErrClosed is the error of Next after Close.
@@ -26,34 +26,34 @@ var ErrClosed = errors.New("the subscription is closed")
 //
 // Only one caller may use Next at a time. Other methods may run at the same time.
 type Subscription struct {
-	hub         *Hub
-	ring        *ring
-	stream      streamState
-	request     eventstore.SubscribeRequest
-	member      *membership // nil without a replication point
-	pattern     eventstore.Pattern
-	subscribed  eventstore.Subscribed
-	start       func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
-	cancel      context.CancelFunc                                // cancels the running page read
-	closed      chan struct{}
-	acked       chan struct{} // tells Next that the flow-control window has room
-	pageArrived chan struct{} // tells Next that a page has arrived
+	hub            *Hub
+	ring           *ring
+	stream         streamState
+	request        eventstore.SubscribeRequest
+	member         *membership // nil without a replication point
+	pattern        eventstore.Pattern
+	subscribed     eventstore.Subscribed
+	startPageRead  func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
+	cancelPageRead context.CancelFunc                                // cancels the running page read
+	closed         chan struct{}
+	acked          chan struct{} // tells Next that the flow-control window has room
+	pageArrived    chan struct{} // tells Next that a page has arrived
 
 	// Only Next uses these fields.
-	cursor            streamlog.Cursor // the next read of the table begins here
-	page              []*eventstore.StreamMessage
-	size              int // size of the current page in bytes, as charged to the hub
-	reading           bool
-	membershipChanged bool   // the membership has changed
-	paused            string // the pause reason last reported to the subscriber
-	err               error  // why the subscription ended
+	cursor              streamlog.Cursor // the next read of the table begins here
+	page                []*eventstore.StreamMessage
+	currentPageBytes    int // size of the current page in bytes, as charged to the hub
+	pageReadRunning     bool
+	membershipChanged   bool   // the membership has changed
+	reportedPauseReason string // the pause reason last reported to the subscriber
+	err                 error  // why the subscription ended
 
-	mu           sync.Mutex
-	next         eventstore.Offset          // the subscription has delivered or skipped all messages before it
-	partitions   map[int]*assignedPartition // by partition
-	result       *pageResult                // result of the page read in progress
-	chargedBytes int                        // bytes of all pages that this subscription has charged to the hub
-	closeCalled  bool                       // Close was called
+	mu             sync.Mutex
+	next           eventstore.Offset          // the subscription has delivered or skipped all messages before it
+	partitions     map[int]*assignedPartition // by partition
+	prefetchedPage *pageResult                // result of the page read in progress
+	heldPageBytes  int                        // bytes of all pages that this subscription has charged to the hub
+	closeCalled    bool                       // Close was called
 }
 
 // Subscribe begins a subscription. If the request is not valid, the error is an
@@ -71,67 +71,67 @@ func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest
 		hub: h, request: request, partitions: map[int]*assignedPartition{0: {}},
 		closed: make(chan struct{}), acked: make(chan struct{}, 1), pageArrived: make(chan struct{}, 1),
 	}
-	if err := s.check(); err != nil {
+	if err := s.validateRequest(); err != nil {
 		return nil, err
 	}
-	if err := s.find(ctx); err != nil {
+	if err := s.resolveStart(ctx); err != nil {
 		return nil, err
 	}
-	if err := s.attach(ctx); err != nil {
+	if err := s.attachToRing(ctx); err != nil {
 		if s.member != nil {
 			s.member.leave()
 		}
 		return nil, err
 	}
 	if s.member != nil {
-		s.member.onSkipped(s.skippedRange)
+		s.member.setSkippedRangeFunc(s.skippedRange)
 	}
 	reading, cancel := h.newContext()
-	s.cancel = cancel
-	s.start = func(c streamlog.Cursor, below eventstore.Offset) {
-		if h.reads.begin() {
-			go s.fetch(reading, c, below)
+	s.cancelPageRead = cancel
+	s.startPageRead = func(c streamlog.Cursor, below eventstore.Offset) {
+		if h.pageReads.begin() {
+			go s.readPageWithRetry(reading, c, below)
 		}
 	}
 	return s, nil
 }
 
-// check refuses requests that are invalid for any stream.
-func (s *Subscription) check() error {
+// validateRequest refuses requests that are invalid for any stream.
+func (s *Subscription) validateRequest() error {
 	if s.request.Pattern != "" {
 		var err error
 		if s.pattern, err = eventstore.ParsePattern(s.request.Pattern); err != nil {
-			return inField("key", err)
+			return withErrorField("key", err)
 		}
 	}
 	switch {
 	case !eventstore.IsName(s.request.Stream):
-		return streamNotFound(s.request.Stream)
+		return streamNotFoundError(s.request.Stream)
 	case s.request.Window < 0:
-		return invalid("window", "must not be negative")
+		return invalidFieldError("window", "must not be negative")
 	case s.request.Point != "" && s.hub.config.Points == nil:
 		return eventstore.NewError(eventstore.PointNotFound, "This broker keeps no replication points.")
 	case s.request.Point != "":
 		return nil
 	case s.request.Partitions != 0:
-		return invalid("partitions", "needs a point")
+		return invalidFieldError("partitions", "needs a point")
 	case s.request.Member != "":
-		return invalid("member", "needs a point")
+		return invalidFieldError("member", "needs a point")
 	default:
 		return nil
 	}
 }
 
-// inField adds the name of the invalid field to an error.
-func inField(field string, err error) error {
+// withErrorField adds the name of the invalid field to an error.
+func withErrorField(field string, err error) error {
 	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Field == "" {
 		e.Field = field
 	}
 	return err
 }
 
-// find finds the stream, and the offset at which the subscription begins.
-func (s *Subscription) find(ctx context.Context) (err error) {
+// resolveStart finds the stream, and the offset at which the subscription begins.
+func (s *Subscription) resolveStart(ctx context.Context) (err error) {
 	if s.request.Point == "" {
 		s.stream, s.next, err = s.hub.findStart(ctx, s.request.Stream, s.request.Start)
 	} else {
@@ -146,24 +146,24 @@ func (s *Subscription) find(ctx context.Context) (err error) {
 	return nil
 }
 
-// attach connects the subscription with the ring of its stream. From now on, it misses no
+// attachToRing connects the subscription with the ring of its stream. From now on, it misses no
 // message.
-func (s *Subscription) attach(ctx context.Context) (err error) {
-	if s.ring, err = s.hub.attach(s.stream); err != nil {
+func (s *Subscription) attachToRing(ctx context.Context) (err error) {
+	if s.ring, err = s.hub.acquireRing(s.stream); err != nil {
 		return err
 	}
 	otherEpoch := s.ring.epoch != s.stream.epoch
 	if otherEpoch {
-		s.hub.newGeneration() // the ring buffer's epoch and ours differ: force a recheck to see which is stale
+		s.hub.invalidateRings() // the ring buffer's epoch and ours differ: force a recheck to see which is stale
 	}
-	if err = s.hub.sync(ctx, s.ring, s.stream.name); err == nil && !otherEpoch {
+	if err = s.hub.syncRing(ctx, s.ring, s.stream.name); err == nil && !otherEpoch {
 		return nil
 	}
 	forgotten := s.hub.ringOf(s.stream.channel) != s.ring
-	s.hub.detach(s.ring)
+	s.hub.releaseRing(s.ring)
 	switch {
-	case forgotten && (isAhead(err) || otherEpoch): // the stale ring buffer was discarded, so retry with a new one
-		return s.attach(ctx)
+	case forgotten && (isOffsetAhead(err) || otherEpoch): // the stale ring buffer was discarded, so retry with a new one
+		return s.attachToRing(ctx)
 	case err == nil || errors.Is(err, errRestored):
 		return resubscribeError(s.stream.name)
 	default:
@@ -186,10 +186,10 @@ func (s *Subscription) Close() {
 	}
 	s.closeCalled = true
 	close(s.closed)
-	s.cancel()
-	s.hub.detach(s.ring)
-	s.hub.pagesBytes.Add(-int64(s.chargedBytes))
-	s.chargedBytes, s.result = 0, nil
+	s.cancelPageRead()
+	s.hub.releaseRing(s.ring)
+	s.hub.pagesBytes.Add(-int64(s.heldPageBytes))
+	s.heldPageBytes, s.prefetchedPage = 0, nil
 }
 
 // filter reports whether a message is for a point. leat_core.selects does the same for readers in SQL.
@@ -205,8 +205,8 @@ func filterOf(match *spec.Match) (filter, error) {
 	return func(m *eventstore.StreamMessage) bool { return selects(m.RoutingKey, m.Headers) }, nil
 }
 
-// keyPattern normalizes a subscriber's routing key pattern for leat.points, where "" means all keys.
-func keyPattern(pattern string) string {
+// normalizeKeyPattern normalizes a subscriber's routing key pattern for leat.points, where "" means all keys.
+func normalizeKeyPattern(pattern string) string {
 	if pattern == "#" {
 		return ""
 	}

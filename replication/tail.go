@@ -87,7 +87,7 @@ func (c TailConfig) withDefaults() TailConfig {
 type Tail struct {
 	cfg TailConfig
 
-	received atomic.Uint64 // for State.Received
+	receivedLSN atomic.Uint64 // for State.Received
 
 	mu    sync.Mutex
 	state State
@@ -121,7 +121,7 @@ func (t *Tail) Run(ctx context.Context) error {
 	}
 	task := supervise.Task{Name: "WAL tail", Logger: t.cfg.Logger, Backoff: supervise.Backoff{Min: reconnectMin, Max: reconnectMax}}
 	task.Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
-		if !t.awaitWanted(ctx) {
+		if !t.awaitDemand(ctx) {
 			return 0, nil
 		}
 		s, err := openSession(ctx, t, config.Replication("leat tail"))
@@ -129,13 +129,13 @@ func (t *Tail) Run(ctx context.Context) error {
 			return t.noteOpenFailure(ctx, err)
 		}
 		task.Report(nil)
-		return 0, t.read(ctx, s)
+		return 0, t.runSession(ctx, s)
 	})
 	return nil
 }
 
-// read reads with one slot until this slot ends.
-func (t *Tail) read(ctx context.Context, s *session) error {
+// runSession reads with one slot until this slot ends.
+func (t *Tail) runSession(ctx context.Context, s *session) error {
 	defer s.close()
 	t.noteLive(s.slot)
 	t.cfg.Sink.Live()
@@ -181,8 +181,8 @@ const demandCheckInterval = 200 * time.Millisecond
 
 var errNoStreamReaders = errors.New("no client of this broker reads a stream")
 
-// awaitWanted waits until the broker needs the tail. It returns false when ctx has ended.
-func (t *Tail) awaitWanted(ctx context.Context) bool {
+// awaitDemand waits until the broker needs the tail. It returns false when ctx has ended.
+func (t *Tail) awaitDemand(ctx context.Context) bool {
 	if ctx.Err() == nil && t.cfg.Wanted() {
 		return true
 	}

@@ -19,15 +19,15 @@ func (wal2json) options() []string {
 	}
 }
 
-// change is a message of format version 2.
-type change struct {
-	Action  string   `json:"action"`
-	Schema  string   `json:"schema"`
-	Table   string   `json:"table"`
-	Columns []member `json:"columns"`
+// wal2jsonChange is a message of format version 2.
+type wal2jsonChange struct {
+	Action  string           `json:"action"`
+	Schema  string           `json:"schema"`
+	Table   string           `json:"table"`
+	Columns []wal2jsonColumn `json:"columns"`
 }
 
-type member struct {
+type wal2jsonColumn struct {
 	Name  string          `json:"name"`
 	Value json.RawMessage `json:"value"`
 }
@@ -40,7 +40,7 @@ func (wal2json) decode(data []byte, to receiver) error {
 	if bytes.Contains(data, nullOffsetJSON) {
 		return nil
 	}
-	var c change
+	var c wal2jsonChange
 	if err := json.Unmarshal(data, &c); err != nil {
 		return fmt.Errorf("decode wal2json: %w", err)
 	}
@@ -49,7 +49,7 @@ func (wal2json) decode(data []byte, to receiver) error {
 	}
 	values, err := c.values()
 	if err == nil {
-		err = insertRow(values, to)
+		err = forwardInsertedRow(values, to)
 	}
 	if err != nil {
 		return fmt.Errorf("decode row of wal2json: %w", err)
@@ -59,8 +59,8 @@ func (wal2json) decode(data []byte, to receiver) error {
 
 // values returns the columns in PostgreSQL's text format. wal2json omits the prefix of a
 // bytea.
-func (c *change) values() (*[columns]value, error) {
-	var values [columns]value
+func (c *wal2jsonChange) values() (*[columnCount]columnValue, error) {
+	var values [columnCount]columnValue
 	for _, m := range c.Columns {
 		col := columnNames[m.Name]
 		if col == columnOther || len(m.Value) == 0 || string(m.Value) == "null" {
@@ -75,14 +75,14 @@ func (c *change) values() (*[columns]value, error) {
 			data = []byte(text)
 		}
 		if col != columnPayload {
-			values[col] = value{data: data}
+			values[col] = columnValue{data: data}
 			continue
 		}
 		payload, err := decodeHex(data)
 		if err != nil {
 			return nil, err
 		}
-		values[col] = value{data: payload, binary: true}
+		values[col] = columnValue{data: payload, binary: true}
 	}
 	return &values, nil
 }

@@ -13,16 +13,16 @@ const saveTimeout = 5 * time.Second
 
 // checkpoint is a row of leat.mirror_checkpoints. It counts in stream offsets, or in log positions for a log mirror.
 type checkpoint struct {
-	epoch       eventstore.Position
-	rewindLimit int64   // lowest position to which the mirror may rewind
-	next        int64   // everything before this was copied to the target
-	endOffsets  []int64 // the target's end offsets when the checkpoint was saved; nil without one
-	lost        int64
+	epoch           eventstore.Position
+	rewindLimit     int64   // lowest position to which the mirror may rewind
+	next            int64   // everything before this was copied to the target
+	endOffsets      []int64 // the target's end offsets when the checkpoint was saved; nil without one
+	lostToRetention int64
 }
 
-// state is what the database knows of a mirror and its source.
-type state struct {
-	start          string // earliest, latest or ""
+// mirrorState is what the database knows of a mirror and its source.
+type mirrorState struct {
+	startMode      string // earliest, latest or ""
 	next           int64
 	nothingCopied  bool // the mirror has copied nothing yet
 	epoch          eventstore.Position
@@ -32,23 +32,23 @@ type state struct {
 	ownsCheckpoint bool // the checkpoint is from the mirror's current declaration, not an earlier one
 
 	// On a copy of the database that has not taken over:
-	inherited bool // the original has declared the mirror, or has written to its target
-	unclaimed bool // the copy has not written to the target yet
+	ownedByOriginalDB bool // the original has declared the mirror, or has written to its target
+	needsUnusedTarget bool // the copy has not written to the target yet
 }
 
-// epochOfMirror selects the epoch of a mirror's source, which changes with each database restore. For a mirror of the
+// sourceEpochSQL selects the epoch of a mirror's source, which changes with each database restore. For a mirror of the
 // log, it is the time of the last restore.
-const epochOfMirror = `coalesce(
+const sourceEpochSQL = `coalesce(
         (select leat_core.epoch_of(c.id, c.epoch) from leat.channels c where c.id = m.channel_id),
         (select (extract(epoch from h.restored_at) * 1000000)::bigint from leat.home h),
         0)`
 
-const loadSQL = `-- mirrors.load
+const loadStateSQL = `-- mirrors.load
 select m.start,
        m.next,
        m.mirrored_at is null,
        coalesce(m.failure, ''),
-       ` + epochOfMirror + `,
+       ` + sourceEpochSQL + `,
        coalesce(s.first_offset, (select b.first_position from leat.log_begin b), 1),
        coalesce((select h.restored from leat.home h), 0),
        coalesce(k.epoch, 0),
@@ -67,9 +67,9 @@ where m.name = $1
   and m.declared_at = $2
   and not leat_core.restore_unchecked()`
 
-func (w *worker) load(ctx context.Context) (s state, err error) {
-	err = w.Pool.QueryRow(ctx, loadSQL, w.Name, w.DeclaredAt).Scan(&s.start, &s.next, &s.nothingCopied, &w.failure, &s.epoch, &s.sourceStart,
-		&s.lastRestore, &s.lastCheckpoint.epoch, &s.lastCheckpoint.rewindLimit, &s.lastCheckpoint.next, &s.lastCheckpoint.endOffsets, &s.lastCheckpoint.lost, &s.ownsCheckpoint, &s.inherited, &s.unclaimed)
+func (w *worker) loadState(ctx context.Context) (s mirrorState, err error) {
+	err = w.Pool.QueryRow(ctx, loadStateSQL, w.Name, w.DeclaredAt).Scan(&s.startMode, &s.next, &s.nothingCopied, &w.failure, &s.epoch, &s.sourceStart,
+		&s.lastRestore, &s.lastCheckpoint.epoch, &s.lastCheckpoint.rewindLimit, &s.lastCheckpoint.next, &s.lastCheckpoint.endOffsets, &s.lastCheckpoint.lostToRetention, &s.ownsCheckpoint, &s.ownedByOriginalDB, &s.needsUnusedTarget)
 	if err != nil {
 		return s, fmt.Errorf("read the checkpoint: %w", err)
 	}
@@ -77,17 +77,17 @@ func (w *worker) load(ctx context.Context) (s state, err error) {
 	return s, nil
 }
 
-// saveSQL stores a mirror's progress. The stored position may move backwards only if it is unchanged since the worker
+// saveCheckpointSQL stores a mirror's progress. The stored position may move backwards only if it is unchanged since the worker
 // last saw it ($3), so that an operator's concurrent skip is not undone. An offset from before a database restore is
 // not saved, because it could skip messages published since.
-const saveSQL = `-- mirrors.save
+const saveCheckpointSQL = `-- mirrors.save
 with moved as (
     update leat.mirrors m
     set next = case when m.next = $3 then $4 else greatest(m.next, $4) end,
         mirrored_at = case when m.next < $4 then clock_timestamp() else m.mirrored_at end
     where m.name = $1
       and m.declared_at = $2
-      and ` + epochOfMirror + ` = $5
+      and ` + sourceEpochSQL + ` = $5
     returning m.target, m.channel_id
 )
 insert into leat.mirror_checkpoints (target, channel_id, declared_at, next, epoch, first, ends, lost)
@@ -102,10 +102,10 @@ set channel_id = excluded.channel_id,
     ends = excluded.ends,
     lost = excluded.lost`
 
-func (w *worker) save(ctx context.Context) error {
+func (w *worker) saveCheckpoint(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	tag, err := w.Pool.Exec(ctx, saveSQL, w.Name, w.DeclaredAt, w.savedPosition, w.current.next, w.current.epoch, w.current.rewindLimit, w.current.endOffsets, w.current.lost)
+	tag, err := w.Pool.Exec(ctx, saveCheckpointSQL, w.Name, w.DeclaredAt, w.savedPosition, w.current.next, w.current.epoch, w.current.rewindLimit, w.current.endOffsets, w.current.lostToRetention)
 	if err != nil {
 		return fmt.Errorf("save the checkpoint: %w", err)
 	}
@@ -116,21 +116,21 @@ func (w *worker) save(ctx context.Context) error {
 	return nil
 }
 
-const reportSQL = `-- mirrors.report
+const saveFailureSQL = `-- mirrors.report
 update leat.mirrors m
 set failure = nullif($3, ''),
     failed_at = case when $3 <> '' then clock_timestamp() end
 where m.name = $1
   and m.declared_at = $2`
 
-// report stores why the mirror has stopped, or "" if it works. If that fails, the next report does it.
-func (w *worker) report(ctx context.Context, failure string) {
+// saveFailure stores why the mirror has stopped, or "" if it works. If that fails, the next report does it.
+func (w *worker) saveFailure(ctx context.Context, failure string) {
 	if failure = strings.ToValidUTF8(strings.ReplaceAll(failure, "\x00", ""), "?"); failure == w.failure {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	if _, err := w.Pool.Exec(ctx, reportSQL, w.Name, w.DeclaredAt, failure); err == nil {
+	if _, err := w.Pool.Exec(ctx, saveFailureSQL, w.Name, w.DeclaredAt, failure); err == nil {
 		w.failure = failure
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 const (
 	positionHeader = "Leat-Position"
-	logHeader      = "Leat-Log"
+	logIDHeader    = "Leat-Log"
 )
 
 type header struct{ name, value string }
@@ -19,10 +19,10 @@ type header struct{ name, value string }
 func (m *message) headers(carries func(header) bool) []header {
 	list := append(slices.Clip(m.mirrorHeaders), header{positionHeader, m.position.String()})
 	if m.log != "" {
-		list = append(list, header{logHeader, string(m.log)})
+		list = append(list, header{logIDHeader, string(m.log)})
 	}
 	var rest map[string]json.RawMessage
-	if len(m.published) == 0 || json.Unmarshal(m.published, &rest) != nil {
+	if len(m.publisherHeaders) == 0 || json.Unmarshal(m.publisherHeaders, &rest) != nil {
 		return list // stored headers are always a JSON object
 	}
 	for name, value := range rest {
@@ -42,18 +42,18 @@ func (m *message) headers(carries func(header) bool) []header {
 	return append(list, header{"Leat-Headers", strings.ReplaceAll(strings.TrimSpace(text.String()), "Nats-", `Nats\u002d`)})
 }
 
-// isPlain reports whether a header is one line of text, under a name that means nothing to the mirror or to NATS.
-func isPlain(h header) bool {
+// isPassthroughHeader reports whether a header is one line of text, under a name that means nothing to the mirror or to NATS.
+func isPassthroughHeader(h header) bool {
 	lower := strings.ToLower(h.name)
 	return h.name != "" && !strings.HasPrefix(lower, "nats-") && !strings.HasPrefix(lower, "leat-") && lower != "content-type" &&
 		!strings.ContainsFunc(h.name, func(r rune) bool { return r <= ' ' || r >= unicode.MaxASCII || r == ':' }) &&
 		strings.TrimSpace(h.value) == h.value && !strings.ContainsFunc(h.value, unicode.IsControl)
 }
 
-// fitsNATS reports whether a header can be sent as a native NATS header: one line of text, under an unreserved name
+// isSafeNATSHeader reports whether a header can be sent as a native NATS header: one line of text, under an unreserved name
 // that is an HTTP token. It must not contain "Nats-", because older servers look for their own headers anywhere in the
 // header block. An empty message must not have a Status header, because clients would take it for a control message.
-func (m *message) fitsNATS(h header) bool {
-	return isPlain(h) && !strings.ContainsAny(h.name, `"(),/;<=>?@[\]{}`) && !strings.Contains(h.name+" "+h.value, "Nats-") &&
+func (m *message) isSafeNATSHeader(h header) bool {
+	return isPassthroughHeader(h) && !strings.ContainsAny(h.name, `"(),/;<=>?@[\]{}`) && !strings.Contains(h.name+" "+h.value, "Nats-") &&
 		(h.name != "Status" || len(m.payload) > 0)
 }

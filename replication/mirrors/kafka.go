@@ -15,10 +15,10 @@ import (
 
 // kafkaTarget is a topic of Kafka.
 type kafkaTarget struct {
-	client   *kgo.Client
-	topic    string
-	metadata kmsg.MetadataResponseTopic
-	id       string // transactional id, and the consumer group whose offset stores the last message's id
+	client          *kgo.Client
+	topic           string
+	metadata        kmsg.MetadataResponseTopic
+	transactionalID string // transactional id, and the consumer group whose offset stores the last message's id
 
 	retention time.Duration // the topic's retention; 0 if records do not expire
 	maxBytes  int32         // limit for an uncompressed batch of records; 0 if the topic's is unknown
@@ -29,16 +29,16 @@ type kafkaTarget struct {
 // TxnOffsetCommit at version 4 makes franz-go use that protocol throughout. Otherwise it would send our request as
 // version 5, part of the newer protocol (KIP-890), even to a cluster that has not enabled it.
 func openKafka(ctx context.Context, t Address) (_ target, err error) {
-	k := &kafkaTarget{topic: t.Name, id: "leat-mirror-" + t.Name}
+	k := &kafkaTarget{topic: t.Name, transactionalID: "leat-mirror-" + t.Name}
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(int16(kmsg.TxnOffsetCommit), 4)
 	k.client, err = dialKafka(ctx, t,
-		kgo.MaxVersions(versions), kgo.DefaultProduceTopic(t.Name), kgo.TransactionalID(k.id), kgo.AllowAutoTopicCreation(),
+		kgo.MaxVersions(versions), kgo.DefaultProduceTopic(t.Name), kgo.TransactionalID(k.transactionalID), kgo.AllowAutoTopicCreation(),
 		kgo.ProducerBatchMaxBytesFn(func(string) int32 { return cmp.Or(k.maxBytes, kafkaMaxRequest) })) // asked at the first write
 	if err != nil {
 		return nil, err
 	}
-	if err = k.describe(ctx); err == nil {
+	if err = k.loadTopicMetadata(ctx); err == nil {
 		err = k.readSettings(ctx)
 	}
 	if err != nil {
@@ -50,11 +50,11 @@ func openKafka(ctx context.Context, t Address) (_ target, err error) {
 
 func (k *kafkaTarget) close() { k.client.Close() }
 
-// committed returns the source position of the last mirrored message, which each transaction stores with the consumer
+// lastCommittedID returns the source position of the last mirrored message, which each transaction stores with the consumer
 // group's offset. It returns "" if the group has expired.
-func (k *kafkaTarget) committed(ctx context.Context) (string, error) {
+func (k *kafkaTarget) lastCommittedID(ctx context.Context) (string, error) {
 	request := kmsg.NewPtrOffsetFetchRequest()
-	request.Group, request.RequireStable = k.id, true
+	request.Group, request.RequireStable = k.transactionalID, true
 	request.Topics = []kmsg.OffsetFetchRequestTopic{{Topic: k.topic, Partitions: []int32{0}}}
 	response, err := request.RequestWith(ctx, k.client)
 	if err != nil {
@@ -87,7 +87,7 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 	records, now := make([]*kgo.Record, len(messages)), time.Now()
 	for i, m := range messages {
 		records[i] = &kgo.Record{Key: []byte(m.key), Value: m.payload} // an empty key, unlike nil, also maps to one partition
-		for _, h := range m.headers(isPlain) {
+		for _, h := range m.headers(isPassthroughHeader) {
 			records[i].Headers = append(records[i].Headers, kgo.RecordHeader{Key: h.name, Value: []byte(h.value)})
 		}
 		k.setTimestamp(records[i], m.time, now)
@@ -99,7 +99,7 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 		}
 	}
 	if err == nil {
-		err = k.commit(ctx, messages[len(messages)-1])
+		err = k.commitLastID(ctx, messages[len(messages)-1])
 	}
 	if err != nil {
 		_ = k.client.EndTransaction(ctx, kgo.TryAbort) // if this fails, the next producer aborts the transaction
@@ -114,21 +114,21 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 	return len(messages), nil
 }
 
-// rejectsBatch reports whether Kafka has rejected a whole batch, for its size or for one of its records. Smaller
+// isBatchRejected reports whether Kafka has rejected a whole batch, for its size or for one of its records. Smaller
 // batches either pass or single out that record.
-func rejectsBatch(err error) bool {
+func isBatchRejected(err error) bool {
 	return errors.Is(err, kerr.MessageTooLarge) || errors.Is(err, kerr.RecordListTooLarge) ||
 		errors.Is(err, kerr.InvalidRecord) || errors.Is(err, kerr.InvalidTimestamp)
 }
 
-// commit stores the id of the last message with the transaction.
-func (k *kafkaTarget) commit(ctx context.Context, last message) error {
+// commitLastID stores the id of the last message with the transaction.
+func (k *kafkaTarget) commitLastID(ctx context.Context, last message) error {
 	id, epoch, err := k.client.ProducerID(ctx)
 	if err != nil {
 		return err
 	}
 	add := kmsg.NewPtrAddOffsetsToTxnRequest()
-	add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = k.id, id, epoch, k.id
+	add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = k.transactionalID, id, epoch, k.transactionalID
 	added, err := add.RequestWith(ctx, k.client)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func (k *kafkaTarget) commit(ctx context.Context, last message) error {
 	partition := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 	partition.Offset, partition.Metadata = int64(last.position.Offset), new(last.id())
 	commit := kmsg.NewPtrTxnOffsetCommitRequest()
-	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = k.id, id, epoch, k.id
+	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = k.transactionalID, id, epoch, k.transactionalID
 	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: k.topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{partition}}}
 	committed, err := commit.RequestWith(ctx, k.client)
 	if err != nil {

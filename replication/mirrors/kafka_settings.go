@@ -15,18 +15,18 @@ import (
 
 // Kafka's defaults, which the mirror assumes if it may not read the topic's settings.
 const (
-	kafkaRetention       = 7 * 24 * time.Hour
-	kafkaDefaultMaxBytes = 1_000_000 // a little below max.message.bytes
-	kafkaMaxRequest      = 100 << 20 // socket.request.max.bytes, and the client's limit
+	kafkaDefaultRetention = 7 * 24 * time.Hour
+	kafkaDefaultMaxBytes  = 1_000_000 // a little below max.message.bytes
+	kafkaMaxRequest       = 100 << 20 // socket.request.max.bytes, and the client's limit
 )
 
-// kafkaClientBytes is the client's default limit for a batch. It also applies to a topic with a lower one, because the
+// kafkaClientBatchBytes is the client's default limit for a batch. It also applies to a topic with a lower one, because the
 // client measures a batch before compression, and Kafka after it.
-const kafkaClientBytes = 1_000_012
+const kafkaClientBatchBytes = 1_000_012
 
 // readSettings reads the topic's retention and its size limit.
 func (k *kafkaTarget) readSettings(ctx context.Context) error {
-	k.retention = kafkaRetention
+	k.retention = kafkaDefaultRetention
 	request := kmsg.NewPtrDescribeConfigsRequest()
 	request.Resources = []kmsg.DescribeConfigsRequestResource{{
 		ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: k.topic, ConfigNames: []string{"retention.ms", "cleanup.policy", "max.message.bytes"},
@@ -45,7 +45,7 @@ func (k *kafkaTarget) readSettings(ctx context.Context) error {
 		}
 	}
 	if limit, err := strconv.ParseInt(settings["max.message.bytes"], 10, 32); err == nil {
-		k.maxBytes = min(max(int32(limit), kafkaClientBytes), kafkaMaxRequest)
+		k.maxBytes = min(max(int32(limit), kafkaClientBatchBytes), kafkaMaxRequest)
 	}
 	if ms, err := strconv.ParseInt(settings["retention.ms"], 10, 64); err == nil {
 		k.retention = time.Duration(min(ms, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond

@@ -22,15 +22,15 @@ const (
 
 // tail reads the last committed record of each partition. The group's offset alone is not enough: it expires while a
 // mirror is idle, and it survives the truncation of a partition.
-func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
+func (k *kafkaTarget) tail(ctx context.Context) (found targetTail, err error) {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	if _, _, err = k.client.ProducerID(ctx); err != nil { // fences earlier producers and ends their transactions
-		return found, fmt.Errorf("use the transactional id %s: %w", k.id, err)
+		return found, fmt.Errorf("use the transactional id %s: %w", k.transactionalID, err)
 	}
-	committed, err := k.committed(ctx)
+	committed, err := k.lastCommittedID(ctx)
 	if err != nil {
-		return found, fmt.Errorf("read the offset of the group %s: %w", k.id, err)
+		return found, fmt.Errorf("read the offset of the group %s: %w", k.transactionalID, err)
 	}
 	if found.endOffsets, err = k.offsets(ctx, kafkaEarliest); err != nil {
 		return found, err
@@ -47,7 +47,7 @@ func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
 		}
 	}
 	found.empty = len(records) == 0
-	if committed != "" && !found.blank() && (found.last == nil || len(found.endOffsets) > 1) { // prefer the committed position: the newest record may expire before older ones elsewhere
+	if committed != "" && !found.neverWritten() && (found.last == nil || len(found.endOffsets) > 1) { // prefer the committed position: the newest record may expire before older ones elsewhere
 		found.last, found.log, err = parseID(committed)
 	}
 	return found, err
@@ -59,15 +59,15 @@ func positionOf(r *kgo.Record) (at *eventstore.StreamPosition, log eventstore.Lo
 		switch h.Key {
 		case positionHeader:
 			at, _ = parsePosition(string(h.Value))
-		case logHeader:
+		case logIDHeader:
 			log = eventstore.LogID(h.Value)
 		}
 	}
 	return at, log
 }
 
-// describe finds the topic's partitions. Kafka creates a missing topic if its settings allow that.
-func (k *kafkaTarget) describe(ctx context.Context) error {
+// loadTopicMetadata finds the topic's partitions. Kafka creates a missing topic if its settings allow that.
+func (k *kafkaTarget) loadTopicMetadata(ctx context.Context) error {
 	request := kmsg.NewPtrMetadataRequest()
 	request.Topics, request.AllowAutoTopicCreation = []kmsg.MetadataRequestTopic{{Topic: &k.topic}}, true
 	response, err := request.RequestWith(ctx, k.client)

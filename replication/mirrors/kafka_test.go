@@ -56,7 +56,7 @@ func newTopic(t *testing.T, settings map[string]string) (fake *kfake.Cluster, ad
 	})
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		topic := &kafkaTarget{client: client, topic: address.Name}
-		require.NoError(c, topic.describe(t.Context()))
+		require.NoError(c, topic.loadTopicMetadata(t.Context()))
 		_, err := topic.endOffsets(t.Context())
 		require.NoError(c, err)
 	}, time.Minute, 50*time.Millisecond, "a real cluster elects the leader afterwards")
@@ -104,7 +104,7 @@ func TestKafkaRemembersTheLog(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []any{&last.position, log}, []any{found.last, found.log})
 
-		committed, err := to.(*kafkaTarget).committed(t.Context()) // outlasts the records
+		committed, err := to.(*kafkaTarget).lastCommittedID(t.Context()) // outlasts the records
 		require.NoError(t, err)
 		position, named, err := parseID(committed)
 		require.NoError(t, err)
@@ -164,9 +164,9 @@ func TestKafkaACLs(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 	address.User = "all"
-	last, err := copyTo(t.Context(), address, time.Now().Add(-2*kafkaRetention))
+	last, err := copyTo(t.Context(), address, time.Now().Add(-2*kafkaDefaultRetention))
 	require.NoError(t, err)
-	require.Less(t, time.Since(last.Timestamp), kafkaRetention, "without DescribeConfigs, the retention is taken to be the default")
+	require.Less(t, time.Since(last.Timestamp), kafkaDefaultRetention, "without DescribeConfigs, the retention is taken to be the default")
 }
 
 // The mirror never mixes Kafka's two transaction protocols, even if the server supports both.
@@ -198,7 +198,7 @@ func TestKafkaRetention(t *testing.T) {
 		"young":     {map[string]string{"retention.ms": "3600000"}, time.Minute, false},
 		"unlimited": {map[string]string{"retention.ms": "-1"}, 1000 * time.Hour, false},
 		"longest":   {map[string]string{"retention.ms": "9223372036854775807"}, 1000 * time.Hour, false},
-		"compacted": {map[string]string{"cleanup.policy": "compact"}, kafkaRetention - time.Hour, false},
+		"compacted": {map[string]string{"cleanup.policy": "compact"}, kafkaDefaultRetention - time.Hour, false},
 	} {
 		fake, address := newTopic(t, c.settings)
 		published := time.Now().Add(-c.age).Truncate(time.Millisecond)

@@ -24,14 +24,14 @@ func TestHeaders(t *testing.T) {
 	t.Parallel()
 	const rest = `"n": 1.0, "Nats-Rollup": "all", "leat-stream": "x", "a:b": "c", "space": " x", "line": "a\nb", "ü": "u",
 		"a/b": "<", "X-Nats-Rollup": "all", "note": "Nats-Rollup: all", "Status": "404"}`
-	m := message{published: []byte(`{"trace": "4711", ` + rest)}
-	got := m.headers(m.fitsNATS)
+	m := message{publisherHeaders: []byte(`{"trace": "4711", ` + rest)}
+	got := m.headers(m.isSafeNATSHeader)
 	require.Len(t, got, 3)
 	require.Equal(t, header{"trace", "4711"}, got[1])
 	require.JSONEq(t, "{"+rest, got[2].value)
 	require.NotContains(t, got[2].value, "Nats-")
-	require.Contains(t, m.headers(isPlain), header{"a/b", "<"}, "Kafka takes such names")
-	require.Len(t, (&message{published: []byte("{}")}).headers(isPlain), 1)
+	require.Contains(t, m.headers(isPassthroughHeader), header{"a/b", "<"}, "Kafka takes such names")
+	require.Len(t, (&message{publisherHeaders: []byte("{}")}).headers(isPassthroughHeader), 1)
 }
 
 // fixedBatch is a subscription that always returns the same messages.
@@ -47,7 +47,7 @@ func TestCopiesCarryCauses(t *testing.T) {
 	t.Parallel()
 	copies, _, err := streamSource{fixedBatch{{CausedBy: []eventstore.MessageID{17, 18}}, {}}, "s"}.next(t.Context())
 	require.NoError(t, err)
-	caused, plain := copies[0].headers(isPlain), copies[1].headers(isPlain)
+	caused, plain := copies[0].headers(isPassthroughHeader), copies[1].headers(isPassthroughHeader)
 	require.Contains(t, caused, header{"Leat-Caused-By", "17,18"})
 	require.Len(t, plain, len(caused)-1)
 }

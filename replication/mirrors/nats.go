@@ -16,8 +16,8 @@ const (
 	natsReplicas   = 3
 	// natsBadRequest is the status of the errors for a wrong sequence and for a message that is too large.
 	natsBadRequest = 400
-	// notClustered is the code of the error of a single server that is asked for replicas.
-	notClustered jetstream.ErrorCode = 10074
+	// natsNotClusteredCode is the code of the error of a single server that is asked for replicas.
+	natsNotClusteredCode jetstream.ErrorCode = 10074
 )
 
 var errDuplicate = errors.New("the NATS stream has a message with this id already")
@@ -29,14 +29,14 @@ type natsTarget struct {
 	stream       jetstream.Stream
 	name         string
 	lastSequence int64 // the stream's last sequence, which may exceed that of the last mirrored message
-	// Until refillUntil, message IDs get a suffix, because NATS remembers the IDs of purged messages for its duplicate
+	// Until bypassDedupUntil, message IDs get a suffix, because NATS remembers the IDs of purged messages for its duplicate
 	// window and would drop them when resent. The expected sequence still rejects real duplicates.
-	refillUntil time.Time
-	// chained makes each publish in a batch conditional on the previous message's ID (lastID). It is off for replicated
+	bypassDedupUntil time.Time
+	// expectLastMsgID makes each publish in a batch conditional on the previous message's ID (lastID). It is off for replicated
 	// streams, where that is unsafe: each replica checks the ID itself, and one that has just caught up from a snapshot
 	// does not know it.
-	chained bool
-	lastID  string
+	expectLastMsgID bool
+	lastID          string
 }
 
 func openNATS(ctx context.Context, t Address) (target, error) {
@@ -53,15 +53,15 @@ func openNATS(ctx context.Context, t Address) (target, error) {
 		return nil, err
 	}
 	n := &natsTarget{conn: conn, name: t.Name}
-	if err := n.find(ctx); err != nil {
+	if err := n.ensureStream(ctx); err != nil {
 		conn.Close()
 		return nil, err
 	}
 	return n, nil
 }
 
-// find finds the stream, or makes it.
-func (n *natsTarget) find(ctx context.Context) (err error) {
+// ensureStream finds the stream, or makes it.
+func (n *natsTarget) ensureStream(ctx context.Context) (err error) {
 	if n.js, err = jetstream.New(n.conn, jetstream.WithPublishAsyncTimeout(natsAckTimeout), jetstream.WithDefaultTimeout(natsAckTimeout)); err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (n *natsTarget) find(ctx context.Context) (err error) {
 	}
 	config := jetstream.StreamConfig{Name: n.name, Subjects: []string{n.name, n.name + ".>"}, Replicas: natsReplicas}
 	n.stream, err = n.js.CreateStream(ctx, config)
-	if e, ok := errors.AsType[*jetstream.APIError](err); ok && e.ErrorCode == notClustered {
+	if e, ok := errors.AsType[*jetstream.APIError](err); ok && e.ErrorCode == natsNotClusteredCode {
 		config.Replicas = 1
 		n.stream, err = n.js.CreateStream(ctx, config)
 	}
@@ -91,7 +91,7 @@ func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64
 	if ends[0] < n.lastSequence || n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
 		return 1, nil
 	}
-	n.chained = n.stream.CachedInfo().Config.Replicas <= 1
+	n.expectLastMsgID = n.stream.CachedInfo().Config.Replicas <= 1
 	return 1 + n.writeMany(ctx, messages[1:], ends), nil
 }
 
@@ -104,7 +104,7 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 			return err
 		}
 		ack, err := n.await(ctx, response)
-		if grown := wrongSequence(err) || err == nil && ack.Duplicate && int64(ack.Sequence) > n.lastSequence; grown && n.passMarkers(ctx, ends[0]) {
+		if grown := isWrongLastSequence(err) || err == nil && ack.Duplicate && int64(ack.Sequence) > n.lastSequence; grown && n.skipDeleteMarkers(ctx, ends[0]) {
 			continue
 		}
 		if err != nil {
@@ -114,10 +114,10 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 		case !ack.Duplicate, ends[0] < sequence && sequence <= n.lastSequence:
 			ends[0], n.lastSequence = sequence, max(n.lastSequence, sequence)
 			return nil
-		case time.Now().Before(n.refillUntil):
+		case time.Now().Before(n.bypassDedupUntil):
 			return errDuplicate
 		}
-		n.refillUntil = time.Now().Add(n.stream.CachedInfo().Config.Duplicates + writeTimeout)
+		n.bypassDedupUntil = time.Now().Add(n.stream.CachedInfo().Config.Duplicates + writeTimeout)
 	}
 }
 
@@ -125,7 +125,7 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []int64) (stored int) {
 	var responses []jetstream.PubAckFuture
 	for i := range messages {
-		response, err := n.send(&messages[i], n.lastSequence+int64(i), n.chained)
+		response, err := n.send(&messages[i], n.lastSequence+int64(i), n.expectLastMsgID)
 		if err != nil {
 			break
 		}
@@ -135,7 +135,7 @@ func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []i
 	for i, response := range responses {
 		switch ack, err := n.await(ctx, response); {
 		case err != nil || ack.Duplicate:
-			displaced = displaced || rejected(err)
+			displaced = displaced || isPublishRejected(err)
 		case i == stored:
 			stored, end = stored+1, int64(ack.Sequence)
 		case displaced: // stored after a rejected message, so it will be resent to restore the order
@@ -146,14 +146,14 @@ func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []i
 	return stored
 }
 
-// rejected reports whether an error proves that NATS did not store a message. A timeout does not prove that. Neither
+// isPublishRejected reports whether an error proves that NATS did not store a message. A timeout does not prove that. Neither
 // does a conflict, which means that NATS is storing the same message from another broker.
-func rejected(err error) bool {
+func isPublishRejected(err error) bool {
 	e, ok := errors.AsType[*jetstream.APIError](err)
 	return ok && e.Code == natsBadRequest
 }
 
-func wrongSequence(err error) bool {
+func isWrongLastSequence(err error) bool {
 	e, ok := errors.AsType[*jetstream.APIError](err)
 	return ok && (e.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence || e.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequenceConstant)
 }
@@ -162,11 +162,11 @@ func wrongSequence(err error) bool {
 func (n *natsTarget) send(m *message, after int64, chained bool) (jetstream.PubAckFuture, error) {
 	out := nats.NewMsg(subject(n.name, m.key))
 	out.Data = m.payload
-	for _, h := range m.headers(m.fitsNATS) {
+	for _, h := range m.headers(m.isSafeNATSHeader) {
 		out.Header[h.name] = []string{h.value}
 	}
 	id := m.id()
-	if time.Now().Before(n.refillUntil) {
+	if time.Now().Before(n.bypassDedupUntil) {
 		id = fmt.Sprint(id, "@", after+1)
 	}
 	if chained {

@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	// natsMarker is the header of the message that NATS adds to a stream with subject_delete_marker_ttl, when the last
+	// natsDeleteMarkerHeader is the header of the message that NATS adds to a stream with subject_delete_marker_ttl, when the last
 	// message of a subject expires.
-	natsMarker = "Nats-Marker-Reason"
+	natsDeleteMarkerHeader = "Nats-Marker-Reason"
 	// natsSearchLimit limits how far back the mirror searches for its last message. Beyond that, it relies on the
 	// checkpoint.
-	natsSearchLimit = 100
-	natsReaders     = 16 // concurrent requests for single messages
+	natsSearchLimit     = 100
+	natsReadConcurrency = 16 // concurrent requests for single messages
 )
 
 func (n *natsTarget) endOffsets(ctx context.Context) ([]int64, error) {
@@ -31,8 +31,8 @@ func (n *natsTarget) endOffsets(ctx context.Context) ([]int64, error) {
 
 // tail finds the last mirrored message. Delete markers at the end of the stream are ignored, because they would hide
 // the loss of recent messages.
-func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
-	found = tail{hasSequence: true, empty: true}
+func (n *natsTarget) tail(ctx context.Context) (found targetTail, err error) {
+	found = targetTail{hasSequence: true, empty: true}
 	if found.endOffsets, err = n.endOffsets(ctx); err != nil { // the client limits each request to natsAckTimeout
 		return found, err
 	}
@@ -44,13 +44,13 @@ func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 		case errors.Is(err, jetstream.ErrMsgNotFound):
 		case err != nil:
 			return found, err
-		case m.Header.Get(natsMarker) != "":
+		case m.Header.Get(natsDeleteMarkerHeader) != "":
 			if sequence == found.endOffsets[0] {
 				found.endOffsets[0]--
 			}
 		default:
 			if found.last, err = parsePosition(m.Header.Get(positionHeader)); err == nil {
-				found.empty, found.sequence, found.log = false, sequence, eventstore.LogID(m.Header.Get(logHeader))
+				found.empty, found.sequence, found.log = false, sequence, eventstore.LogID(m.Header.Get(logIDHeader))
 			} else if sequence == n.lastSequence {
 				return found, err
 			}
@@ -60,13 +60,13 @@ func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 	return found, nil
 }
 
-// rewind searches the unconfirmed part of the last batch for a message from another writer. Such a message may have
+// rewindBeforeForeignWrite searches the unconfirmed part of the last batch for a message from another writer. Such a message may have
 // displaced a mirrored one, so the resume position is moved back to the mirrored message before it.
-func (n *natsTarget) rewind(ctx context.Context, found *tail, confirmed int64) error {
+func (n *natsTarget) rewindBeforeForeignWrite(ctx context.Context, found *targetTail, confirmed int64) error {
 	if n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
 		return nil // a stream with delete markers is written one message at a time, so it has no gaps
 	}
-	messages, err := n.read(ctx, max(confirmed+1, found.sequence-batchMessages), found.sequence)
+	messages, err := n.read(ctx, max(confirmed+1, found.sequence-maxBatchMessages), found.sequence)
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (n *natsTarget) rewind(ctx context.Context, found *tail, confirmed int64) e
 func (n *natsTarget) read(ctx context.Context, first, end int64) ([]*jetstream.RawStreamMsg, error) {
 	messages := make([]*jetstream.RawStreamMsg, max(end-first, 0))
 	readers, ctx := errgroup.WithContext(ctx)
-	readers.SetLimit(natsReaders)
+	readers.SetLimit(natsReadConcurrency)
 	for i := range messages {
 		readers.Go(func() error {
 			m, err := n.stream.GetMsg(ctx, uint64(first+int64(i)))
@@ -102,10 +102,10 @@ func (n *natsTarget) read(ctx context.Context, first, end int64) ([]*jetstream.R
 	return slices.DeleteFunc(messages, func(m *jetstream.RawStreamMsg) bool { return m == nil }), err
 }
 
-// passMarkers advances the expected sequence past the delete markers that NATS has written since the mirrored message
+// skipDeleteMarkers advances the expected sequence past the delete markers that NATS has written since the mirrored message
 // with this sequence. It returns false if the stream has changed in another way, and the mirror must find its resume
 // position again.
-func (n *natsTarget) passMarkers(ctx context.Context, copied int64) bool {
+func (n *natsTarget) skipDeleteMarkers(ctx context.Context, copied int64) bool {
 	before := n.lastSequence
 	found, err := n.tail(ctx)
 	if err != nil || n.lastSequence <= before || found.endOffsets[0] < copied || found.sequence > copied {

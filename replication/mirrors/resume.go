@@ -11,33 +11,33 @@ import (
 var (
 	errNoResumePosition = errors.New("the target has had messages, but none is left to resume after: " +
 		"stop the mirror, and declare it with --from earliest or --from latest")
-	errTruncated = errors.New("the target has lost confirmed messages, and they cannot be sent again without repeating others: " +
+	errTargetTruncated = errors.New("the target has lost confirmed messages, and they cannot be sent again without repeating others: " +
 		"delete the target to have it refilled, or stop and declare the mirror to accept the gap")
 )
 
 // unknownPosition means that no resume position in the current source is known.
 const unknownPosition = -1
 
-// resume decides where copying continues.
-func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint, err error) {
+// resumeCheckpoint decides where copying continues.
+func (w *worker) resumeCheckpoint(ctx context.Context, s mirrorState, found targetTail) (at checkpoint, err error) {
 	if w.LogID.Foreign(found.log) { // its offsets say nothing about this log, although the epochs may be equal
-		return at, fmt.Errorf("the target has the messages of another log, %s: %w", found.log, errOtherLog)
+		return at, fmt.Errorf("the target has the messages of another log, %s: %w", found.log, errTargetHasOtherLog)
 	}
 	at = checkpoint{epoch: s.epoch, rewindLimit: s.next, endOffsets: found.endOffsets}
 	if s.ownsCheckpoint {
-		at.rewindLimit, at.lost = s.lastCheckpoint.rewindLimit, s.lastCheckpoint.lost
+		at.rewindLimit, at.lostToRetention = s.lastCheckpoint.rewindLimit, s.lastCheckpoint.lostToRetention
 	}
 	fresh, floor := s.nothingCopied && !s.ownsCheckpoint, s.next
 	switch truncated := endsEarlier(found.endOffsets, s.lastCheckpoint.endOffsets); {
 	case truncated && s.ownsCheckpoint:
-		if !found.blank() && (found.empty || len(found.endOffsets) > 1) {
-			return at, errTruncated
+		if !found.neverWritten() && (found.empty || len(found.endOffsets) > 1) {
+			return at, errTargetTruncated
 		}
 		w.Logger.Warn("the target of a mirror has lost confirmed messages, which are sent again", "mirror", w.Name)
 		floor, s.lastCheckpoint = at.rewindLimit, checkpoint{}
-	case fresh && s.start != "" && found.empty: // redeclared with a start position: fill the empty target again
+	case fresh && s.startMode != "" && found.empty: // redeclared with a start position: fill the empty target again
 		found.last, s.lastCheckpoint = nil, checkpoint{}
-	case truncated || (found.blank() && !s.ownsCheckpoint):
+	case truncated || (found.neverWritten() && !s.ownsCheckpoint):
 		s.lastCheckpoint = checkpoint{}
 	case s.lastCheckpoint.endOffsets != nil && found.empty && !endsEarlier(s.lastCheckpoint.endOffsets, found.endOffsets):
 		found.last = nil // use the checkpoint: the position stored in Kafka may predate a refill of the topic
@@ -50,19 +50,19 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 			found.last = nil // prefer the newer checkpoint, which may record a gap before the target's last message
 		}
 	}
-	if fresh && s.start == "" && found.last == nil && s.lastCheckpoint.endOffsets == nil && found.empty && !found.blank() {
+	if fresh && s.startMode == "" && found.last == nil && s.lastCheckpoint.endOffsets == nil && found.empty && !found.neverWritten() {
 		return at, errNoResumePosition
 	}
 	copied, err := w.copiedUpTo(ctx, s, found)
 	if err != nil {
 		return at, err
 	}
-	if at.next = max(floor, copied); fresh && s.start != "latest" && copied != unknownPosition {
+	if at.next = max(floor, copied); fresh && s.startMode != "latest" && copied != unknownPosition {
 		at.next = copied // may precede the mirror's start, if retention ran while no mirror was declared
 	}
 	if at.next < s.sourceStart {
 		w.Logger.Error("retention has removed messages that the target of a mirror lacks", "mirror", w.Name, "from", at.next, "next", s.sourceStart)
-		at.lost += s.sourceStart - at.next
+		at.lostToRetention += s.sourceStart - at.next
 		at.rewindLimit, at.next = s.sourceStart, s.sourceStart
 	}
 	return at, nil
@@ -70,32 +70,32 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 
 // copiedUpTo returns the source position up to which the target is complete, judging by its last message and the
 // checkpoint.
-func (w *worker) copiedUpTo(ctx context.Context, s state, found tail) (next int64, err error) {
+func (w *worker) copiedUpTo(ctx context.Context, s mirrorState, found targetTail) (next int64, err error) {
 	next = unknownPosition
 	if found.last != nil {
-		if next, err = w.locate(ctx, found.last.Epoch, int64(found.last.Offset)+1); err != nil {
+		if next, err = w.clampAfterRestore(ctx, found.last.Epoch, int64(found.last.Offset)+1); err != nil {
 			return 0, err
 		}
 	}
 	if s.lastCheckpoint.endOffsets == nil {
 		return next, nil
 	}
-	noted, err := w.locate(ctx, s.lastCheckpoint.epoch, s.lastCheckpoint.next)
+	noted, err := w.clampAfterRestore(ctx, s.lastCheckpoint.epoch, s.lastCheckpoint.next)
 	return max(next, noted), err
 }
 
-const locateSQL = `-- mirrors.locate
+const clampAfterRestoreSQL = `-- mirrors.locate
 select case
-           when ` + epochOfMirror + ` = $2 then $3::bigint
+           when ` + sourceEpochSQL + ` = $2 then $3::bigint
            when m.channel_id is null then least($3, (select coalesce(h.restored_after + 1, h.restored) from leat.home h))
            else coalesce((select least($3, p.same_below) from leat.past_epochs p where p.channel_id = m.channel_id and p.epoch = $2), -1)
        end
 from leat.mirrors m
 where m.name = $1`
 
-// locate checks a saved position against database restores. If a restore has ended the position's epoch, it clamps the
+// clampAfterRestore checks a saved position against database restores. If a restore has ended the position's epoch, it clamps the
 // position to the end of the data that survived.
-func (w *worker) locate(ctx context.Context, epoch eventstore.Position, place int64) (next int64, err error) {
-	err = w.Pool.QueryRow(ctx, locateSQL, w.Name, epoch, place).Scan(&next)
+func (w *worker) clampAfterRestore(ctx context.Context, epoch eventstore.Position, place int64) (next int64, err error) {
+	err = w.Pool.QueryRow(ctx, clampAfterRestoreSQL, w.Name, epoch, place).Scan(&next)
 	return next, err
 }

@@ -38,7 +38,7 @@ type source interface {
 	close()
 }
 
-func (w *worker) openSource(ctx context.Context, s state) (source, error) {
+func (w *worker) openSource(ctx context.Context, s mirrorState) (source, error) {
 	if w.Stream == "" {
 		log, err := w.Follow(ctx, eventstore.Position(w.current.next))
 		return logSource{log, s.epoch, s.lastRestore}, err
@@ -75,7 +75,7 @@ func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 	for i, m := range batch.Messages {
 		messages[i] = message{
 			position: eventstore.StreamPosition{Epoch: batch.Next.Epoch, Offset: m.Offset},
-			key:      m.RoutingKey, payload: m.Payload, time: m.PublishedAt, published: m.Headers,
+			key:      m.RoutingKey, payload: m.Payload, time: m.PublishedAt, publisherHeaders: m.Headers,
 			mirrorHeaders: []header{
 				{"Content-Type", m.ContentType},
 				{"Leat-Stream", s.stream},

@@ -24,25 +24,25 @@ type Address struct {
 
 // message is a stream message or log event, prepared for writing to a mirror's target.
 type message struct {
-	position      eventstore.StreamPosition // for an event, the offset is its position in the log
-	log           eventstore.LogID
-	key           string
-	mirrorHeaders []header        // the headers that the mirror adds
-	published     json.RawMessage // the publisher's headers
-	payload       []byte
-	time          time.Time
+	position         eventstore.StreamPosition // for an event, the offset is its position in the log
+	log              eventstore.LogID
+	key              string
+	mirrorHeaders    []header        // the headers that the mirror adds
+	publisherHeaders json.RawMessage // the publisher's headers
+	payload          []byte
+	time             time.Time
 }
 
 // id identifies the message among those of all logs, as "log:epoch:offset".
 func (m *message) id() string { return strings.TrimPrefix(string(m.log)+":"+m.position.String(), ":") }
 
 // size estimates the message's bytes on the wire.
-func (m *message) size() int { return 200 + len(m.key) + len(m.published) + len(m.payload) }
+func (m *message) size() int { return 200 + len(m.key) + len(m.publisherHeaders) + len(m.payload) }
 
 // target is a connection to another broker.
 type target interface {
 	// tail inspects the end of the target. It may fence other writers.
-	tail(ctx context.Context) (tail, error)
+	tail(ctx context.Context) (targetTail, error)
 	// endOffsets returns a cheap upper bound of the end offsets that tail would report.
 	endOffsets(ctx context.Context) ([]int64, error)
 	// write appends messages in order at the given end offsets, one per partition, and advances those offsets in place.
@@ -51,8 +51,8 @@ type target interface {
 	close()
 }
 
-// tail describes the end of a target.
-type tail struct {
+// targetTail describes the end of a target.
+type targetTail struct {
 	last       *eventstore.StreamPosition // source position of the last mirrored message; nil if unknown
 	log        eventstore.LogID           // the log of that message; "" if unknown, as for one that an earlier release wrote
 	endOffsets []int64                    // end offsets by partition; expiry and purges do not lower them
@@ -62,8 +62,8 @@ type tail struct {
 	sequence    int64 // sequence number of the last mirrored message, if numbered is set
 }
 
-// blank reports whether the target has never stored a message.
-func (t *tail) blank() bool { return !endsEarlier(nil, t.endOffsets) }
+// neverWritten reports whether the target has never stored a message.
+func (t *targetTail) neverWritten() bool { return !endsEarlier(nil, t.endOffsets) }
 
 // endsEarlier reports whether some partition ends earlier in a than in b.
 func endsEarlier(a, b []int64) bool {
@@ -75,9 +75,9 @@ func endsEarlier(a, b []int64) bool {
 	return false
 }
 
-var errForeign = errors.New("the last message of the target is not of a mirror like this one: each mirror needs a target of its own")
+var errForeignMessage = errors.New("the last message of the target is not of a mirror like this one: each mirror needs a target of its own")
 
-var errOtherLog = errors.New("each mirror needs a target of its own")
+var errTargetHasOtherLog = errors.New("each mirror needs a target of its own")
 
 // parseID parses the result of message.id.
 func parseID(text string) (position *eventstore.StreamPosition, log eventstore.LogID, err error) {
@@ -91,16 +91,16 @@ func parseID(text string) (position *eventstore.StreamPosition, log eventstore.L
 func parsePosition(text string) (*eventstore.StreamPosition, error) {
 	position, err := eventstore.ParseStreamPosition(text)
 	if err != nil {
-		return nil, errForeign
+		return nil, errForeignMessage
 	}
 	return &position, nil
 }
 
 // openTarget connects to the target and finds its end. With onlyBlank, it leaves alone a target that has ever had a message.
-func (w *worker) openTarget(ctx context.Context, onlyBlank bool) (target, tail, error) {
+func (w *worker) openTarget(ctx context.Context, onlyBlank bool) (target, targetTail, error) {
 	address, err := w.Resolve(w.Target)
 	if err != nil {
-		return nil, tail{}, err
+		return nil, targetTail{}, err
 	}
 	open := openNATS
 	if address.Kafka {
@@ -110,11 +110,11 @@ func (w *worker) openTarget(ctx context.Context, onlyBlank bool) (target, tail, 
 	defer cancel()
 	to, err := open(opening, address)
 	if err != nil {
-		return nil, tail{}, err
+		return nil, targetTail{}, err
 	}
-	var found tail
+	var found targetTail
 	if onlyBlank {
-		if found.endOffsets, err = to.endOffsets(opening); err == nil && !found.blank() {
+		if found.endOffsets, err = to.endOffsets(opening); err == nil && !found.neverWritten() {
 			err = errNeedsTakeover
 		}
 	}

@@ -18,8 +18,8 @@ const (
 	openTimeout   = 5 * time.Second
 	writeTimeout  = 30 * time.Second
 
-	batchMessages = 2000 // below the NATS client's limit of pending acks
-	batchBytes    = 4 << 20
+	maxBatchMessages = 2000 // below the NATS client's limit of pending acks
+	maxBatchBytes    = 4 << 20
 )
 
 // errReconnect ends an attempt that has not failed, but must find its resume position again.
@@ -32,49 +32,49 @@ var errNeedsTakeover = errors.New("this database is a copy, and its original may
 type worker struct {
 	*Runner
 	Mirror
-	task  supervise.Task
-	limit int // bytes per batch; it shrinks to what the target accepts
+	task           supervise.Task
+	batchByteLimit int // bytes per batch; it shrinks to what the target accepts
 
 	current       checkpoint
 	savedPosition int64 // the checkpoint's next position, as last read from or written to leat.mirrors
 	failure       string
 }
 
-// attempt copies until there is an error, and records that error in the mirror's state.
-func (w *worker) attempt(ctx context.Context) (pause time.Duration, err error) {
-	switch err = w.connect(ctx); {
+// runOnce copies until there is an error, and records that error in the mirror's state.
+func (w *worker) runOnce(ctx context.Context) (pause time.Duration, err error) {
+	switch err = w.connectAndCopy(ctx); {
 	case errors.Is(err, errReconnect), ctx.Err() != nil:
 		return 0, nil //nolint:nilerr // neither is a failure
 	case errors.Is(err, pgx.ErrNoRows): // the mirror was stopped or declared again, or the check for a restore is overdue
 		return retryInterval, nil
-	case errors.Is(err, errOtherLog): // at Kafka, each attempt interrupts the mirror of that log
-		w.report(ctx, err.Error())
+	case errors.Is(err, errTargetHasOtherLog): // at Kafka, each attempt interrupts the mirror of that log
+		w.saveFailure(ctx, err.Error())
 		return time.Minute, err
 	default:
-		w.report(ctx, err.Error())
+		w.saveFailure(ctx, err.Error())
 		return retryInterval, err
 	}
 }
 
-func (w *worker) connect(ctx context.Context) error {
-	state, err := w.load(ctx) // load first, so that the target's state is no older than the checkpoint
+func (w *worker) connectAndCopy(ctx context.Context) error {
+	state, err := w.loadState(ctx) // load first, so that the target's state is no older than the checkpoint
 	if err != nil {
 		return err
 	}
-	if state.inherited {
+	if state.ownedByOriginalDB {
 		return errNeedsTakeover
 	}
-	to, found, err := w.openTarget(ctx, state.unclaimed)
+	to, found, err := w.openTarget(ctx, state.needsUnusedTarget)
 	if err != nil {
 		return fmt.Errorf("connect to the target: %w", err)
 	}
 	defer to.close()
 	if nats, ok := to.(*natsTarget); ok && state.lastCheckpoint.endOffsets != nil {
-		if err := nats.rewind(ctx, &found, state.lastCheckpoint.endOffsets[0]); err != nil {
+		if err := nats.rewindBeforeForeignWrite(ctx, &found, state.lastCheckpoint.endOffsets[0]); err != nil {
 			return fmt.Errorf("check the last batch at the target: %w", err)
 		}
 	}
-	if w.current, err = w.resume(ctx, state, found); err != nil {
+	if w.current, err = w.resumeCheckpoint(ctx, state, found); err != nil {
 		return err
 	}
 	from, err := w.openSource(ctx, state)
@@ -82,11 +82,11 @@ func (w *worker) connect(ctx context.Context) error {
 		return err
 	}
 	defer from.close()
-	if err := w.save(ctx); err != nil {
+	if err := w.saveCheckpoint(ctx); err != nil {
 		return err
 	}
 	err = w.copy(ctx, from, to)
-	_ = w.save(context.WithoutCancel(ctx)) // on failure, the next attempt resumes from the target's state
+	_ = w.saveCheckpoint(context.WithoutCancel(ctx)) // on failure, the next attempt resumes from the target's state
 	return err
 }
 
@@ -101,18 +101,18 @@ func (w *worker) copy(ctx context.Context, from source, to target) error {
 			messages, err = w.write(ctx, to, messages)
 		}
 		if err == nil && time.Since(probedAt) >= probeInterval {
-			probedAt, err = time.Now(), w.probe(ctx, to)
+			probedAt, err = time.Now(), w.checkTargetTruncation(ctx, to)
 		}
 		if err != nil {
 			return err
 		}
 		if w.current.next = max(w.current.next, after); w.current.next > w.savedPosition && time.Since(savedAt) >= saveInterval {
-			if savedAt, err = time.Now(), w.save(ctx); err != nil {
+			if savedAt, err = time.Now(), w.saveCheckpoint(ctx); err != nil {
 				return err
 			}
 		}
 		w.task.Report(nil)
-		w.report(ctx, "")
+		w.saveFailure(ctx, "")
 	}
 }
 
@@ -124,30 +124,30 @@ func (w *worker) write(ctx context.Context, to target, messages []message) ([]me
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	w.current.next = int64(messages[0].position.Offset)
-	batch, size := firstBatch(messages, w.limit)
+	batch, size := firstBatch(messages, w.batchByteLimit)
 	n, err := to.write(ctx, batch, w.current.endOffsets)
-	if rejectsBatch(err) && len(batch) > 1 {
-		w.limit = size / 2
+	if isBatchRejected(err) && len(batch) > 1 {
+		w.batchByteLimit = size / 2
 		return nil, errReconnect
 	}
 	if err != nil {
 		return nil, fmt.Errorf("copy the message with offset %d: %w", w.current.next, err)
 	}
-	w.current.next, w.limit = int64(messages[n-1].position.Offset)+1, min(w.limit+w.limit/64+1, batchBytes)
+	w.current.next, w.batchByteLimit = int64(messages[n-1].position.Offset)+1, min(w.batchByteLimit+w.batchByteLimit/64+1, maxBatchBytes)
 	return messages[n:], nil
 }
 
 // firstBatch returns the first messages that fit into limit bytes, but at least one, and their size.
 func firstBatch(messages []message, limit int) (batch []message, size int) {
 	count, size := 1, messages[0].size()
-	for ; count < min(len(messages), batchMessages) && size+messages[count].size() <= limit; count++ {
+	for ; count < min(len(messages), maxBatchMessages) && size+messages[count].size() <= limit; count++ {
 		size += messages[count].size()
 	}
 	return messages[:count], size
 }
 
-// probe detects that the target has lost its newest messages, even if there is nothing to write.
-func (w *worker) probe(ctx context.Context, to target) error {
+// checkTargetTruncation detects that the target has lost its newest messages, even if there is nothing to write.
+func (w *worker) checkTargetTruncation(ctx context.Context, to target) error {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	ends, err := to.endOffsets(ctx)
